@@ -39,7 +39,6 @@ from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
-from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.webhooks.http import HttpReceivers
 from orchestrator.webhooks.ports import WebhookReceivers
 from orchestrator.webhooks.service import WebhookKey, WebhookService
@@ -158,19 +157,3 @@ def load_webhook_config(settings: Settings) -> WebhookConfig:
     return WebhookConfig(
         receivers=HttpReceivers(settings.development), key=None if key is None else WebhookKey(key)
     )
-
-
-def build_deliveries(database: Database, outlet: WebhookConfig, clock: Clock) -> WebhookDeliveries | None:
-    """Create the worker's webhook sender.
-
-    Args:
-        database: The hub's database, which holds the delivery queue.
-        outlet: Webhook configuration.
-        clock: Source of the current time.
-
-    Returns:
-        The sender, or None if webhooks are disabled.
-    """
-    if outlet.key is None:
-        return None
-    return WebhookDeliveries(database, outlet.receivers, outlet.key, clock)

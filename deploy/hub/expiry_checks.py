@@ -10,9 +10,9 @@ from sqlalchemy import select
 
 from collegium.chain.client import Rpc
 from collegium.chain.fees import fetch_gas_prices
+from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import TaskState
-from orchestrator.common.clock import DAY_S
 from orchestrator.database import UnitOfWork
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.settings import Settings

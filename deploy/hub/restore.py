@@ -28,8 +28,8 @@ from deploy.hub.init import lock_hub
 from deploy.hub.ports import is_port_in_use
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditLogRow
-from orchestrator.chain.factory import open_reader
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.cli.server import restore_marker, trust_ca_file
 from orchestrator.cli.system_users import acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
@@ -198,7 +198,7 @@ def _revoke_credentials(settings: Settings) -> list[str]:
 
 def _catch_up(settings: Settings, backup: BackupManifest) -> None:
     """Index the chain before the hub can start, or a dismissed network could sign in until the worker has."""
-    reader = open_reader(EndpointPool(settings.chain_rpc_urls()), backup.deployment)
+    reader = RpcChainReader(EndpointPool(settings.chain_rpc_urls()), backup.deployment)
     with closing(open_database(settings)) as database:
         Indexer(database, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
 

@@ -1,10 +1,12 @@
 """The outbox's transaction sender: signs single calls and batches for the relayer, and reads receipts."""
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from collegium.chain.bindings import LogDecoder
-from collegium.chain.client import Rpc
+from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
+from collegium.chain.key_file import read_key
 from collegium.chain.reverts import lookup_error_name
 from collegium.chain.sender import TransactionSender
 from collegium.chain.transactions import CallData, SignedTransaction
@@ -30,17 +32,30 @@ wallet's signature costs more (``Signatures.sol``). Larger batches have slack an
 
 
 class RpcTransactionLane(TransactionSender):
-    """JSON-RPC implementation of ``TransactionLane``.
+    """JSON-RPC implementation of ``TransactionLane``. Creating it does no network I/O.
 
     Args:
-        rpc: The connection to the chain.
+        rpc: An endpoint's URL, or a pool of endpoints.
         deployment: The contracts' addresses and chain ID.
-        private_key: The relayer's key.
-        rules: Fee and batch limits.
+        key_file: The file with the relayer's private key.
+        rules: Fee and batch limits, or None for the defaults.
+        timeout_s: The deadline of each request.
+
+    Raises:
+        ChainKeyError: The key file is missing, invalid or accessible to other users.
     """
 
-    def __init__(self, rpc: Rpc, deployment: Deployment, private_key: str, rules: OutboxRules) -> None:
-        super().__init__(rpc, deployment.chain_id, private_key, rules.max_fee_wei)
+    def __init__(
+        self,
+        rpc: str | EndpointPool,
+        deployment: Deployment,
+        key_file: Path,
+        rules: OutboxRules | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
+        rules = rules or OutboxRules()
+        connection = Rpc(rpc, deployment.chain_id, timeout_s=timeout_s)
+        super().__init__(connection, deployment.chain_id, read_key(key_file), rules.max_fee_wei)
         self._deployment = deployment
         self._max_batch_gas = rules.max_batch_gas
         self._decoder = LogDecoder(deployment.addresses)

@@ -5,7 +5,7 @@ from itertools import pairwise
 from typing import Any
 
 from collegium.chain.bindings import ContractReader, LogDecoder
-from collegium.chain.client import Rpc
+from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
 from collegium.chain.logs import fetch_block_logs
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
@@ -17,11 +17,17 @@ _BATCH_BLOCKS = 100
 
 
 class RpcChainReader:
-    """JSON-RPC implementation of ``ChainReader``."""
+    """JSON-RPC implementation of ``ChainReader``. Creating it does no network I/O.
 
-    def __init__(self, rpc: Rpc, deployment: Deployment) -> None:
-        self._rpc = rpc
-        self._pending = ContractReader(rpc, deployment.addresses, "pending")
+    Args:
+        rpc: An endpoint's URL, or a pool of endpoints.
+        deployment: The contracts' addresses and chain ID.
+        timeout_s: The deadline of each request.
+    """
+
+    def __init__(self, rpc: str | EndpointPool, deployment: Deployment, timeout_s: float = TIMEOUT_S) -> None:
+        self._rpc = Rpc(rpc, deployment.chain_id, timeout_s=timeout_s)
+        self._pending = ContractReader(self._rpc, deployment.addresses, "pending")
         self._decoder = LogDecoder(deployment.addresses)
         self._emitters = emitter_addresses(deployment)
 

@@ -90,8 +90,8 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
     """Yield the repair service for the hub's database, with a SQLite replica in `replica_file`."""
     from collegium.chain.client import EndpointPool
     from collegium.web.errors import ApiError
-    from orchestrator.chain.factory import open_reader
     from orchestrator.chain.ports import ChainError
+    from orchestrator.chain.reader import RpcChainReader
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database
     from orchestrator.database import connect_database
@@ -104,7 +104,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
             "no_scratch",
         )
     deployment = resolve_setting(settings.deployment)
-    reader = open_reader(EndpointPool(resolve_setting(settings.chain_rpc_urls)), deployment)
+    reader = RpcChainReader(EndpointPool(resolve_setting(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"
     migrate(replica_url)
     database, replica = open_database(settings), connect_database(replica_url)

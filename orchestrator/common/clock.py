@@ -3,8 +3,6 @@
 import time
 from typing import Protocol
 
-DAY_S = 24 * 3600
-
 
 class Clock(Protocol):
     """Source of wall-clock time."""

@@ -5,8 +5,9 @@ The audit log, the projection and the outbox are kept forever.
 
 from sqlalchemy import delete, func, select
 
+from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
-from orchestrator.common.clock import DAY_S, Clock
+from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.tables import GovernanceActionRow

@@ -10,23 +10,24 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from queue import SimpleQueue
 
 from collegium.chain.client import EndpointPool
 from collegium.system.retry import backoff_delay_s
+from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit import self_check
 from orchestrator.audit.anchoring import AuditAnchoring
-from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import RpcHealthCheck
-from orchestrator.common.clock import Clock, SystemClock
+from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import DatabaseUnavailableError
-from orchestrator.composition import build_deliveries, load_webhook_config, open_artifacts, open_database
-from orchestrator.database import Database
+from orchestrator.composition import load_webhook_config, open_artifacts, open_database
 from orchestrator.database.lease.service import LeasedDatabase, LeaseLostError, WorkerLease
 from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
@@ -41,7 +42,7 @@ from orchestrator.worker.idle import IdleSchedule
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
-from orchestrator.worker.retention import RetentionService, open_retention
+from orchestrator.worker.retention import RetentionService
 
 logger = logging.getLogger(__name__)
 
@@ -202,15 +203,21 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         ChainKeyError: The relayer's key cannot be read.
     """
     deployment, endpoints = settings.deployment(), EndpointPool(settings.chain_rpc_urls())
-    reader = open_reader(endpoints, deployment)
+    reader = RpcChainReader(endpoints, deployment)
     rules = settings.outbox_rules()
-    lane = open_lane(endpoints, deployment, settings.relayer_key(), rules=rules)
+    lane = RpcTransactionLane(endpoints, deployment, settings.relayer_key(), rules=rules)
     plain_database, clock = open_database(settings), SystemClock()
     lease = WorkerLease(plain_database, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
     database = LeasedDatabase(plain_database, lease)
-    coordinators = _coordinators(settings, flower, database, clock, lease)
+    if flower is None:
+        logger.warning("flower_home is not set, so this worker starts no round coordinators")
+        coordinators = None
+    else:
+        runs = lease.with_check(flower, "submit")
+        coordinators = CoordinatorRuns(database, runs, clock, settings.flower_follow_every_s)
     outlet = load_webhook_config(settings)
-    leased_outlet = replace(outlet, receivers=lease.with_check(outlet.receivers, "post"))
+    receivers = lease.with_check(outlet.receivers, "post")
+    artifacts, retention_s = open_artifacts(settings), settings.artifact_retention_days * DAY_S
     return Worker(
         indexer=Indexer(database, reader, clock, deployment.block, settings.confirmations),
         reconciler=Reconciler(
@@ -227,7 +234,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         coordinators=coordinators,
         poll_s=settings.poll_s,
         metrics=WorkerMetrics(plain_database, reader),
-        webhooks=build_deliveries(database, leased_outlet, clock),
+        webhooks=WebhookDeliveries(database, receivers, outlet.key, clock) if outlet.key else None,
         lease=lease,
         rpc_health=RpcHealthCheck(
             database,
@@ -237,9 +244,9 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
             settings.confirmations,
             endpoints.avoid,
         ),
-        retention=open_retention(settings, database, clock),
+        retention=RetentionService(database, artifacts, clock, retention_s) if retention_s else None,
         audit_check=self_check.AuditSelfCheck(database, clock),
-        artifacts=open_artifacts(settings),
+        artifacts=artifacts,
         # Only an iteration renews the lease.
         idle=IdleSchedule(database, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )
@@ -283,14 +290,3 @@ def set_event_on_signals(stop: threading.Event, numbers: Iterable[signal.Signals
         stop.set()
 
     threading.Thread(target=wait_and_set, name="stop", daemon=True).start()
-
-
-def _coordinators(
-    settings: Settings, flower: FlowerRuns | None, database: Database, clock: Clock, lease: WorkerLease
-) -> CoordinatorRuns | None:
-    if flower is None:
-        logger.warning("flower_home is not set, so this worker starts no round coordinators")
-        return None
-    return CoordinatorRuns(
-        database, lease.with_check(flower, "submit"), clock, settings.flower_follow_every_s
-    )

@@ -16,11 +16,9 @@ from orchestrator.audit.service import mask_digest
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.composition import open_artifacts
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.models.queries import EvaluationRepository
-from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
 
 logger = logging.getLogger(__name__)
@@ -97,17 +95,3 @@ def is_referenced(unit: UnitOfWork, digest: str) -> bool:
         or unit[EvaluationRepository].references_digest(digest)
         or unit[SpecRepository].references_digest(digest)
     )
-
-
-def open_retention(settings: Settings, database: Database, clock: Clock) -> RetentionService | None:
-    """Create the service that deletes old unreferenced artifacts, or return None if they are kept forever.
-
-    Args:
-        settings: The hub's settings; ``artifact_retention_days = 0`` disables deletion.
-        database: The hub's database.
-        clock: Time source.
-    """
-    if settings.artifact_retention_days == 0:
-        return None
-    retention_s = settings.artifact_retention_days * 24 * 3600
-    return RetentionService(database, open_artifacts(settings), clock, retention_s)

@@ -36,7 +36,7 @@ from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.chain.deploy import deploy
-from orchestrator.chain.factory import open_reader
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
@@ -336,7 +336,7 @@ def _play(consortium: Consortium, task: int, number: int) -> None:
 
 def _compare_with_chain(consortium: Consortium) -> tuple[int, int, int]:
     """Return the numbers of lost messages, doubled messages and transactions."""
-    reader = open_reader(consortium.anvil.rpc_url, consortium.deployment)
+    reader = RpcChainReader(consortium.anvil.rpc_url, consortium.deployment)
     on_chain: Counter[MessageKey] = Counter()
     transactions = set()
     for indexed in reader.events(consortium.deployment.block, reader.head().number):

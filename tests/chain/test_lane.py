@@ -11,7 +11,7 @@ from collegium.chain.transactions import Fees, SignedTransaction
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Commit
-from orchestrator.chain.factory import open_lane
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.ports import (
     Advance,
     BookRound,
@@ -126,7 +126,7 @@ def test_a_dead_or_foreign_endpoint_is_a_chain_error(world: World, tmp_path: Pat
         ("http://127.0.0.1:1", world.deployment, "failed"),
         (world.anvil.rpc_url, foreign, "chain 31337"),
     ):
-        lane = open_lane(url, deployment, key)
+        lane = RpcTransactionLane(url, deployment, key)
         with pytest.raises(ChainError, match=fragment):
             lane.next_nonce()
         with pytest.raises(ChainError, match=fragment):

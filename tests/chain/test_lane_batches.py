@@ -12,7 +12,7 @@ from collegium.chain.errors import NonceUsedError
 from contracts.protocol.events import Committed
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import Commit
-from orchestrator.chain.factory import open_lane
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.outbox.rules import replacement_fees
 from orchestrator.chain.ports import (
     Advance,
@@ -81,7 +81,7 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
     key.touch(mode=0o600)
     key.write_text("0x" + "13" * 32)
     for max_batch_gas, count in ((1, 1), (170_000, 2), (8_000_000, len(signed))):
-        lane = open_lane(
+        lane = RpcTransactionLane(
             world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(max_batch_gas=max_batch_gas)
         )
         batch = lane.sign_batch(signed, 0)
@@ -138,7 +138,7 @@ def test_fees_never_exceed_the_limit(world: World, tmp_path: Path) -> None:
     base_fee_wei = world.lane.estimate_fees().base_fee_wei
 
     def lane_up_to(max_fee_wei: int) -> TransactionLane:
-        return open_lane(
+        return RpcTransactionLane(
             world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(max_fee_wei=max_fee_wei)
         )
 

@@ -18,8 +18,9 @@ from collegium.chain.transactions import Fees
 from collegium.verify.chain_source import ChainSource
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.views import calldata
-from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.ports import ExecuteAction
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import KEY, MANY_QUIRKS, InjectedRpcError, Quirks, running_provider
@@ -39,7 +40,7 @@ QUIRKS = {
 
 def as_read(world: World, url: str) -> dict[str, object]:
     """Return what each party reads, without log indices, which system logs can shift."""
-    at, reader = world.deployment, open_reader(url, world.deployment)
+    at, reader = world.deployment, RpcChainReader(url, world.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
     (endpoint,) = open_monitored_endpoints(EndpointPool([url]), at, timeout_s=60)
     with pytest.raises(NodeRefusalError, match="no task 99"):
@@ -88,7 +89,7 @@ def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp
     key.touch(mode=0o600)
     key.write_text(RICH_KEYS[1])
     with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, quirks) as provider:
-        lane = open_lane(provider.url, played.deployment, key)
+        lane = RpcTransactionLane(provider.url, played.deployment, key)
         first = lane.sign(ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
         assert lane.sign_replacement(first, first.fees) == first
         played.anvil.rpc("evm_setAutomine", False)

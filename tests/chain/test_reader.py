@@ -10,7 +10,7 @@ from contracts.protocol import events
 from contracts.protocol.events import EventDecoder
 from contracts.protocol.phase import Phase
 from orchestrator.chain import ports as chain
-from orchestrator.chain.factory import open_reader
+from orchestrator.chain.reader import RpcChainReader
 from tests.chain.driver import FUNDER, ChainDriver
 from tests.chain.provider import InjectedRpcError, tampering_proxy
 from tests.chain.world import World
@@ -67,7 +67,7 @@ def test_relay_skipped_events_are_not_fetched(make_driver: Callable[[], ChainDri
     driver.rounds("relay", (nonsense,) * 50, sender=FUNDER)
     at = {"fromBlock": hex(before + 1), "toBlock": "latest", "address": driver.deployment.rounds}
     assert len(driver.rpc("eth_getLogs", at)) == 50
-    assert not open_reader(driver.anvil.rpc_url, driver.deployment).events(before + 1, driver.block())
+    assert not RpcChainReader(driver.anvil.rpc_url, driver.deployment).events(before + 1, driver.block())
     assert not driver.rpc(
         "eth_getLogs", at | {"topics": [EventDecoder(driver.deployment).state_changing_topics]}
     )
@@ -100,7 +100,7 @@ def test_a_lagging_node_behind_a_balancer_is_an_error_and_not_empty(played: Worl
         return []
 
     with tampering_proxy(played.anvil.rpc_url, alter) as url:
-        reader = open_reader(url, played.deployment)
+        reader = RpcChainReader(url, played.deployment)
         with pytest.raises(chain.ChainError, match="unknown block"):
             reader.events(played.deployment.block, played.reader.head().number)
 
@@ -114,7 +114,7 @@ def test_a_chain_that_changes_while_it_is_read_is_an_error(played: World) -> Non
         return result
 
     with tampering_proxy(played.anvil.rpc_url, alter) as url:
-        reader = open_reader(url, played.deployment)
+        reader = RpcChainReader(url, played.deployment)
         with pytest.raises(chain.ChainError, match="changed"):
             reader.events(played.deployment.block, played.reader.head().number)
 
@@ -160,7 +160,7 @@ def test_logs_that_contradict_the_header_are_noticed(played: World, lie: Callabl
         return result
 
     with tampering_proxy(played.anvil.rpc_url, alter) as url:
-        reader = open_reader(url, played.deployment)
+        reader = RpcChainReader(url, played.deployment)
         with pytest.raises(chain.ChainError, match="bloom filter"):
             reader.events(played.deployment.block, played.reader.head().number)
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from collegium.chain.client import EndpointPool
-from orchestrator.chain.factory import open_reader
 from orchestrator.chain.ports import ChainError
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpoints, split_by_severity
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S, RpcHealthCheck
@@ -185,11 +185,11 @@ def test_checks_run_only_once_per_interval(played: World, database: SqlDatabase)
 def test_endpoint_that_returns_null_fails_over(played: World) -> None:
     url, head = played.anvil.rpc_url, played.reader.head().number
     with tampering_proxy(url, null_logs) as tampered:
-        events = open_reader(EndpointPool((tampered, url)), played.deployment).events(0, head)
+        events = RpcChainReader(EndpointPool((tampered, url)), played.deployment).events(0, head)
         assert events == played.reader.events(0, head)
         for alone in (tampered, EndpointPool((tampered,))):
             with pytest.raises(ChainError):
-                open_reader(alone, played.deployment).events(0, head)
+                RpcChainReader(alone, played.deployment).events(0, head)
 
 
 @pytest.mark.parametrize("alter", [silent, other_chain])
@@ -197,12 +197,12 @@ def test_failing_endpoint_fails_over(played: World, alter: Alter) -> None:
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
         for urls in ((NOWHERE, url), (url, NOWHERE)):
-            reader = open_reader(EndpointPool(urls), played.deployment)
+            reader = RpcChainReader(EndpointPool(urls), played.deployment)
             assert reader.head() == played.reader.head()
         if alter is other_chain:
-            assert open_reader(EndpointPool((tampered, url)), played.deployment).head().number > 0
+            assert RpcChainReader(EndpointPool((tampered, url)), played.deployment).head().number > 0
         with pytest.raises(ChainError):
-            open_reader(EndpointPool((tampered, NOWHERE)), played.deployment).head()
+            RpcChainReader(EndpointPool((tampered, NOWHERE)), played.deployment).head()
 
 
 def test_avoided_endpoint_is_tried_last(played: World) -> None:
@@ -215,7 +215,7 @@ def test_avoided_endpoint_is_tried_last(played: World) -> None:
     with tampering_proxy(played.anvil.rpc_url, count) as url:
         endpoints = EndpointPool((url, played.anvil.rpc_url))
         endpoints.avoid(["first RPC endpoint"])
-        reader = open_reader(endpoints, played.deployment)
+        reader = RpcChainReader(endpoints, played.deployment)
         reader.head()
         assert methods == []
         endpoints.avoid([])

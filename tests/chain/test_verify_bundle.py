@@ -19,7 +19,7 @@ from contracts.audit import evidence
 from contracts.audit.log import AuditEntry, AuditRow, epoch_root
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.chain.factory import open_reader
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import SqlDatabase
 from orchestrator.reports.compliance.evidence import EvidenceService
@@ -77,7 +77,7 @@ def case(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bun
     with database.write() as unit:
         for _ in range(2):
             unit[AuditRepository].append(ENTRY)
-    reader = open_reader(anvil.rpc_url, deployment)
+    reader = RpcChainReader(anvil.rpc_url, deployment)
     Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
     (folder / "deployment.json").write_bytes(deployment.to_json())
     (folder / "signers").write_text(COUNCIL_LINE)

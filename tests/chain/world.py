@@ -36,7 +36,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import next_parent, read_parent
 from orchestrator.chain.calls import encode_deployment_call
 from orchestrator.chain.deploy import deploy
-from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.ports import (
     Advance,
     Call,
@@ -50,6 +50,7 @@ from orchestrator.chain.ports import (
     RelayReveal,
     RequestRound,
 )
+from orchestrator.chain.reader import RpcChainReader
 from orchestrator.governance.council.payer import Payer
 from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.support.task_specs import task_spec
@@ -166,11 +167,11 @@ class World:
         self.specs: dict[int, TaskSpec] = {}
         self.artifacts = folder / "artifacts"
         self.artifacts.mkdir(exist_ok=True)
-        self.lane = open_lane(anvil.rpc_url, deployment, write_key(folder / "relayer", RELAYER_KEY))
+        self.lane = RpcTransactionLane(anvil.rpc_url, deployment, write_key(folder / "relayer", RELAYER_KEY))
         self.payer = Payer(anvil.rpc_url, deployment, PAYER_KEY)
         self.views = self.payer.views
         self.openings: dict[tuple[int, int, str], Opening] = {}
-        self.reader = open_reader(anvil.rpc_url, deployment)
+        self.reader = RpcChainReader(anvil.rpc_url, deployment)
         self.web3 = Web3(HTTPProvider(anvil.rpc_url))
         self.rounds = self._contract("Rounds", deployment.rounds)
         self.tasks = self._contract("Tasks", deployment.tasks)

@@ -180,7 +180,7 @@ def run_worker(
     move_clock(clock_offset_s)
     worker._MAX_BACKOFF_S = MAX_BACKOFF_S
     if rpc_timeout_s is not None:
-        for name in ("open_reader", "open_lane"):
+        for name in ("RpcChainReader", "RpcTransactionLane"):
             setattr(worker, name, partial(getattr(worker, name), timeout_s=rpc_timeout_s))
     Commits(Steps("commit", kill_point, folder / "commits")).watch()
     flower = None if settings.flower_home is None else SuperLinkRuns(settings.flower_home)

@@ -20,7 +20,7 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError, OutboxRules, TransactionLane
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.rules import SignatureClaim
-from orchestrator.composition import WebhookConfig, build_deliveries
+from orchestrator.composition import WebhookConfig
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
 from orchestrator.identity.tokens import TokenService
@@ -28,6 +28,7 @@ from orchestrator.options import AppOptions
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
 from orchestrator.web.access.api_limits import Limits
+from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
@@ -226,7 +227,8 @@ class Rig:
             anchoring=self.anchoring,
             poll_s=0.01,
             metrics=WorkerMetrics(self.database, self.chain),
-            webhooks=build_deliveries(database, webhooks, self.clock),
+            webhooks=webhooks.key
+            and WebhookDeliveries(database, webhooks.receivers, webhooks.key, self.clock),
             artifacts=self.artifacts,
         )
 

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from collegium.web.errors import TooManyRequestsError
+from contracts.protocol.terms import DAY_S
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import enqueue_with_existing
 from orchestrator.chain.ports import NodeMessageCall, RelayApproval, RoundMessageCall
-from orchestrator.common.clock import DAY_S
 from orchestrator.database import UnitOfWork
 
 CallForNode = NodeMessageCall | RoundMessageCall

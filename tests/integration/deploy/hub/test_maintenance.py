@@ -13,12 +13,13 @@ import pytest
 
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
+from contracts.protocol.terms import DAY_S
 from deploy.hub import expiry_checks
 from deploy.hub import maintenance as service
 from deploy.hub.certificates import ensure_ca
 from deploy.hub.maintenance import Maintenance
 from deploy.hub.superlink_client import Registration, SuperLinkNodes
-from orchestrator.common.clock import DAY_S, SystemClock
+from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings

@@ -31,7 +31,7 @@ from contracts.protocol.governance_actions import (
 from contracts.protocol.messages import Approval, Reveal, Rotation
 from contracts.protocol.signatures import derive_address
 from orchestrator.chain.deploy import deploy
-from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.outbox.rules import replacement_fees
 from orchestrator.chain.ports import (
     Advance,
@@ -51,6 +51,7 @@ from orchestrator.chain.ports import (
     TransactionLane,
     Withdraw,
 )
+from orchestrator.chain.reader import RpcChainReader
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.world import write_key
 from tests.support.orchestrator_chain_double import MEMBERS, ChainDouble, LaneDouble
@@ -105,10 +106,12 @@ def real_chain(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Chain:
     deployment = deploy(
         anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=helper, min_phase_s=1, test_token_holder=helper
     )
-    reader = open_reader(anvil.rpc_url, deployment)
+    reader = RpcChainReader(anvil.rpc_url, deployment)
     return Chain(
         reader=reader,
-        lane=open_lane(anvil.rpc_url, deployment, write_key(tmp_path_factory.mktemp("keys") / "key", key)),
+        lane=RpcTransactionLane(
+            anvil.rpc_url, deployment, write_key(tmp_path_factory.mktemp("keys") / "key", key)
+        ),
         mine=anvil.mine,
         reorganise=lambda depth: anvil.rpc("anvil_reorg", depth, []),
         set_base_fee=lambda wei: anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(wei)),
