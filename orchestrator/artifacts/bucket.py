@@ -174,28 +174,11 @@ class BucketArtifactStore(ArtifactStore):
     def size_bytes(self, digest: str) -> int:
         """Return an artifact's size, or raise `NotFoundError`."""
         with suppress(NotFoundError, DigestMismatchError):
-            return int(
-                self._call("head_object", Key=f"stored/{receiving.require_valid_digest(digest)}")[
-                    "ContentLength"
-                ]
-            )
+            key = f"stored/{receiving.require_valid_digest(digest)}"
+            return int(self._call("head_object", Key=key)["ContentLength"])
         # A HEAD response cannot distinguish a missing bucket from a missing key.
         self._call("list_objects_v2", MaxKeys=1)
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
-
-    def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """Stream a byte range of an artifact from the bucket.
-
-        Args:
-            digest: The artifact's digest.
-            start: First byte.
-            stop: End of the range, exclusive; the end of the artifact if None.
-
-        Raises:
-            NotFoundError: The artifact is not stored.
-        """
-        size_bytes = self.size_bytes(digest)
-        return self._read(f"stored/{digest}", range(size_bytes)[start:stop])
 
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""
@@ -257,6 +240,9 @@ class BucketArtifactStore(ArtifactStore):
 
     def _has(self, digest: str) -> bool:
         return bool(self._list(f"stored/{digest}"))
+
+    def _read_span(self, digest: str, span: range) -> Generator[bytes]:
+        return self._read(f"stored/{digest}", span)
 
     def _read(self, key: str, span: range | None = None) -> Generator[bytes]:
         if span is None or span:

@@ -1,6 +1,7 @@
 """Validation of stored task specs and adapters."""
 
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 
 from collegium.web.errors import NotFoundError, UnprocessableError
 from contracts.protocol.terms import Terms
@@ -48,11 +49,8 @@ def check_stored_plugin(artifacts: ArtifactStore, spec: TaskSpec) -> None:
     """
     if spec.plugin is None:
         return
-    try:
+    with expect_stored(f"the task's plugin {spec.plugin}", "run `collegium plugin publish`"):
         data = artifacts.read(spec.plugin, MAX_PLUGIN_BYTES)
-    except NotFoundError as error:
-        message = f"the task's plugin {spec.plugin} is not stored; run `collegium plugin publish` first"
-        raise UnprocessableError(message, code="artifact_missing") from error
     PluginWheel.parse(data).require(spec.data.kind, spec.training.trainer)
 
 
@@ -63,12 +61,8 @@ def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
         UnprocessableError: The spec is missing, or is not canonical JSON.
         InvalidTaskSpecError: It is not a valid spec.
     """
-    try:
+    with expect_stored(f"the task's spec {spec_digest}"):
         data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
-    except NotFoundError as error:
-        raise UnprocessableError(
-            f"the task's spec {spec_digest} is not stored; upload it first", code="artifact_missing"
-        ) from error
     spec = TaskSpec.parse(data)
     if spec.digest != spec_digest:
         raise UnprocessableError(
@@ -90,10 +84,14 @@ def check_stored_adapter(artifacts: ArtifactStore, file_format: FileFormat, dige
         UnprocessableError: The adapter is not stored.
         InvalidAdapterError: It does not match the format.
     """
+    with expect_stored(f"the adapter {digest}"), closing(artifacts.chunks(digest)) as chunks:
+        file_format.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
+
+
+@contextmanager
+def expect_stored(name: str, remedy: str = "upload it") -> Iterator[None]:
+    """Raise `UnprocessableError` if the block finds that the artifact which `name` describes is missing."""
     try:
-        with closing(artifacts.chunks(digest)) as chunks:
-            file_format.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
+        yield
     except NotFoundError as error:
-        raise UnprocessableError(
-            f"the adapter {digest} is not stored; upload it first", code="artifact_missing"
-        ) from error
+        raise UnprocessableError(f"{name} is not stored; {remedy} first", code="artifact_missing") from error

@@ -122,20 +122,6 @@ class FolderArtifactStore(ArtifactStore):
             return self._path(digest).stat().st_size
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
-    def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """Stream a byte range of an artifact from its file.
-
-        Args:
-            digest: The artifact's digest.
-            start: First byte.
-            stop: End of the range, exclusive; the end of the artifact if None.
-
-        Raises:
-            NotFoundError: The artifact is not stored.
-        """
-        size_bytes = self.size_bytes(digest)
-        return self._read_chunks(digest, start, size_bytes if stop is None else min(stop, size_bytes))
-
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""
         with translate_disk_errors():
@@ -201,10 +187,10 @@ class FolderArtifactStore(ArtifactStore):
                 )
             yield part, file
 
-    def _read_chunks(self, digest: str, start: int, stop: int) -> Generator[bytes]:
+    def _read_span(self, digest: str, span: range) -> Generator[bytes]:
         with self._path(digest).open("rb") as file:
-            file.seek(start)
-            left_bytes = stop - start
+            file.seek(span.start)
+            left_bytes = len(span)
             while left_bytes > 0 and (chunk := file.read(min(receiving.CHUNK_BYTES, left_bytes))):
                 left_bytes -= len(chunk)
                 yield chunk

@@ -106,6 +106,10 @@ class ArtifactStore(Protocol):
         Raises:
             NotFoundError: The artifact is not stored. Raised by this call, before streaming starts.
         """
+        return self._read_span(digest, range(self.size_bytes(digest))[start:stop])
+
+    def _read_span(self, digest: str, span: range) -> Generator[bytes]:
+        """Stream a byte range that lies within a stored artifact."""
 
     def read(self, digest: str, limit_bytes: int) -> bytes:
         """Read a whole artifact into memory.

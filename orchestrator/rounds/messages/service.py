@@ -10,7 +10,7 @@ from contracts.api.ledger import IntentStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.task.proposal import get_proposal_format
-from orchestrator.artifacts.checks import check_stored_adapter, load_spec
+from orchestrator.artifacts.checks import check_stored_adapter, expect_stored, load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.service import record_change
 from orchestrator.chain.outbox.gas_allowance import GasAllowance
@@ -247,12 +247,8 @@ class MessageService:
     def _check_artifacts(self, spec_digest: str, call: RelayProposal) -> None:
         file_format = get_proposal_format(load_spec(self.artifacts, spec_digest))
         check_stored_adapter(self.artifacts, file_format, call.adapter_digest)
-        try:
+        with expect_stored("the proposal's report"):
             self.artifacts.size_bytes(call.report_digest)
-        except errors.NotFoundError as error:
-            raise errors.UnprocessableError(
-                "the proposal's report is not stored; upload it first", code="artifact_missing"
-            ) from error
 
 
 def _is_duplicate(known: Intent, call: NodeMessageCall | RoundMessageCall) -> bool:
