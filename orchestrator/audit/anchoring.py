@@ -44,7 +44,7 @@ class AuditAnchoring:
         write_repeat_summaries(self.database, now_unix_s)
         with self.database.read() as unit:
             last = unit[AuditRepository].last_epoch()
-            if last is not None and not _is_anchored(unit, last):
+            if last is not None and not is_anchored(unit, last):
                 return self._retry(last, now_unix_s)
             epoch = self._due(unit, last, now_unix_s)
         if epoch is None:
@@ -56,15 +56,13 @@ class AuditAnchoring:
             return enqueue(unit, anchor_key(epoch), _call(epoch), now_unix_s)
 
     def _due(self, unit: UnitOfWork, last: AuditEpoch | None, now_unix_s: int) -> AuditEpoch | None:
-        newest = unit[AuditRepository].last()
+        newest = unit[AuditRepository].last_number()
         first = 1 if last is None else last.last + 1
-        if newest is None or newest.number < first:
-            return None
-        if not self._has_waited(unit, last, first, newest.number, now_unix_s):
+        if newest < first or not self._has_waited(unit, last, first, newest, now_unix_s):
             return None
         # Rows are immutable, so the root can be computed without the write lock.
-        root = epoch_root(unit[AuditRepository].rows(first, newest.number))
-        return AuditEpoch(first, newest.number, root, now_unix_s)
+        root = epoch_root(unit[AuditRepository].rows(first, newest))
+        return AuditEpoch(first, newest, root, now_unix_s)
 
     def _has_waited(
         self, unit: UnitOfWork, last: AuditEpoch | None, first: int, newest: int, now_unix_s: int
@@ -85,7 +83,8 @@ class AuditAnchoring:
         return None
 
 
-def _is_anchored(unit: UnitOfWork, epoch: AuditEpoch) -> bool:
+def is_anchored(unit: UnitOfWork, epoch: AuditEpoch) -> bool:
+    """Return whether the Merkle root of these audit rows is on chain."""
     intent = unit[OutboxRepository].by_key(anchor_key(epoch))
     # An epoch without an intent is one that a restore has found on chain.
     return intent is None or intent.is_on_chain

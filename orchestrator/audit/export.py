@@ -2,19 +2,15 @@
 
 from collections.abc import Generator
 
-from sqlalchemy import func, select
+from sqlalchemy import select
 
 from contracts.audit.log import AuditRow
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditLogRow
-from orchestrator.database import Database, UnitOfWork
+from orchestrator.database import Database
 
 MEDIA_TYPE = "application/x-ndjson"
 _CHUNK_ROWS = 500
-
-
-def last_row_number(unit: UnitOfWork) -> int:
-    """Return the number of the audit log's newest row, or 0 if the log is empty."""
-    return unit.scalar(select(func.max(AuditLogRow.number))) or 0
 
 
 def stream_log(database: Database, last: int | None = None) -> Generator[bytes]:
@@ -24,7 +20,7 @@ def stream_log(database: Database, last: int | None = None) -> Generator[bytes]:
     """
     if last is None:
         with database.read() as unit:
-            last = last_row_number(unit)
+            last = unit[AuditRepository].last_number()
     query = select(AuditLogRow.__table__).order_by(AuditLogRow.number).limit(_CHUNK_ROWS)
     query = rest = query.where(AuditLogRow.number <= last)
     while True:

@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, or_, select
-from sqlalchemy.orm import Session
+from sqlalchemy import ColumnElement, func, or_, select
 
 from contracts.audit.log import AuditEntry, AuditRow
 from orchestrator.audit.tables import AuditEpoch, AuditLogRow
@@ -43,9 +42,7 @@ _ANY = AuditFilter()
 class AuditRepository(Repository):
     """Appends to and reads the audit log. It cannot update or delete rows."""
 
-    def __init__(self, session: Session) -> None:
-        super().__init__(session)
-        self._appended: AuditRow | None = None
+    _appended: AuditRow | None = None
 
     def append(self, entry: AuditEntry) -> AuditRow:
         """Append an entry, chained to the previous row by its hash. Needs a write transaction."""
@@ -60,6 +57,10 @@ class AuditRepository(Repository):
         row = self._session.scalar(select(AuditLogRow).order_by(AuditLogRow.number.desc()).limit(1))
         return None if row is None else _audit_row(row)
 
+    def last_number(self) -> int:
+        """Return the number of the newest row, or 0 for an empty log."""
+        return self._session.scalar(select(func.max(AuditLogRow.number))) or 0
+
     def search(self, after: int, until: int, limit: int, filters: AuditFilter = _ANY) -> list[AuditRow]:
         """Return the matching rows within a range of row numbers.
 
@@ -70,14 +71,10 @@ class AuditRepository(Repository):
             filters: Search criteria and sort direction.
         """
         number, time = AuditLogRow.number, AuditLogRow.time_unix_s
-        exact = {
-            name: getattr(filters, name)
-            for name in ("principal", "role", "operation", "outcome", "task", "node")
-        }
-        query = select(AuditLogRow).filter_by(
-            **{name: is_so for name, is_so in exact.items() if is_so is not None}
-        )
-        query = query.where(number > after, number <= until)
+        query = select(AuditLogRow).where(number > after, number <= until)
+        for name in ("principal", "role", "operation", "outcome", "task", "node"):
+            if (value := getattr(filters, name)) is not None:
+                query = query.filter_by(**{name: value})
         if filters.since_unix_s is not None:
             query = query.where(time >= filters.since_unix_s)
         if filters.until_unix_s is not None:

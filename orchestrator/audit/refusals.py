@@ -134,17 +134,13 @@ def write_repeat_summaries(database: Database, now_unix_s: int) -> None:
 
 def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
     shared, account = refused.shared, refused.account
-    counted = unit.get(RefusalCount, hash_refusal_kind(shared))
+    counted = unit.get(RefusalCount, kind := hash_refusal_kind(shared))
     if counted is None and unit.count(RefusalCount, RefusalCount.account == account) >= MAX_DISTINCT_REFUSALS:
         shared = without_subject(shared).model_copy(update={"principal": account})
-        counted = unit.get(RefusalCount, hash_refusal_kind(shared))
+        counted = unit.get(RefusalCount, kind := hash_refusal_kind(shared))
     if counted is None:
         unit[AuditRepository].append(refused.entry)
-        unit.add(
-            RefusalCount(
-                hash_refusal_kind(shared), account, shared.model_dump(), refused.count - 1, now_unix_s
-            )
-        )
+        unit.add(RefusalCount(kind, account, shared.model_dump(), refused.count - 1, now_unix_s))
     else:
         counted.more += refused.count
 

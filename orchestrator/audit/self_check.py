@@ -14,10 +14,9 @@ from contracts.audit.hash_chain import next_number, next_previous_hash
 from contracts.audit.integrity import recorded_gaps
 from contracts.audit.log import AuditRow, epoch_root
 from contracts.protocol.terms import DAY_S
-from orchestrator.audit.anchoring import anchor_key
+from orchestrator.audit.anchoring import is_anchored
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditCheck, AuditEpoch
-from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 
@@ -67,14 +66,10 @@ class AuditSelfCheck:
         """
         with self.database.read() as unit:
             check = _stored(unit)
-            newest, epoch = unit[AuditRepository].last(), unit[AuditRepository].last_epoch()
-            intent = None if epoch is None else unit[OutboxRepository].by_key(anchor_key(epoch))
-        is_on_chain = intent is None or intent.is_on_chain
-        return AuditStateResponse(
-            **asdict(check),
-            rows=0 if newest is None else newest.number,
-            anchored_rows=0 if epoch is None else epoch.last if is_on_chain else epoch.first - 1,
-        )
+            rows, anchored_rows = unit[AuditRepository].last_number(), 0
+            if (epoch := unit[AuditRepository].last_epoch()) is not None:
+                anchored_rows = epoch.last if is_anchored(unit, epoch) else epoch.first - 1
+        return AuditStateResponse(**asdict(check), rows=rows, anchored_rows=anchored_rows)
 
 
 def _stored(unit: UnitOfWork) -> AuditCheck:

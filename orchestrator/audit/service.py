@@ -69,8 +69,7 @@ def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFi
         limit: Page size.
         filters: Search criteria and sort direction.
     """
-    newest = unit[AuditRepository].last()
-    last = 0 if newest is None else newest.number
+    last = unit[AuditRepository].last_number()
     if filters.is_newest_first:
         until = last if after is None else min(last, int(after[0]) - 1)
         begin = max(0, until - MAX_SEARCHED)

@@ -9,7 +9,8 @@ from collegium.web.errors import NotFoundError
 from contracts.audit.evidence import Index, ListedAnchor, stream_bundle
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.audit.export import last_row_number, stream_log
+from orchestrator.audit.export import stream_log
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -39,7 +40,7 @@ class EvidenceService:
                 task=task,
                 spec_digest=state.terms.spec_digest,
                 rounds_closed=state.rounds_closed,
-                last_audit_row=last_row_number(unit),
+                last_audit_row=unit[AuditRepository].last_number(),
                 anchors=tuple(map(ListedAnchor.model_validate, unit.scalars(epochs))),
             )
         log = stream_log(self.database, index.last_audit_row)
