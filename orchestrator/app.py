@@ -9,7 +9,6 @@ from anyio.to_thread import current_default_thread_limiter
 from fastapi import APIRouter, FastAPI, Response
 from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
-from starlette.types import Lifespan
 
 from collegium.web import openapi, problems
 from collegium.web.headers import HeadersMiddleware
@@ -133,8 +132,16 @@ def create_app(
     outlet = outlet or WebhookConfig()
     services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
     refusals = services[RefusalLog]
+
+    @asynccontextmanager
+    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        # One thread per slot, so that requests queue only in `RequestSlots`, which is fair.
+        current_default_thread_limiter().total_tokens = THREADS
+        yield
+        await run_in_threadpool(refusals.flush)
+
     # The OpenAPI schema needs a token, and Swagger UI would load third-party scripts.
-    app = FastAPI(openapi_url=None, lifespan=_build_lifespan(refusals))
+    app = FastAPI(openapi_url=None, lifespan=lifespan)
     app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
     app.state.metrics = Metrics(HubCollector(database, artifacts, services[EventFeed], clock))
@@ -173,17 +180,6 @@ def create_app_from_environment() -> FastAPI:
     if provider is not None:
         trace_requests(app, provider)
     return app
-
-
-def _build_lifespan(refusals: RefusalLog) -> Lifespan[FastAPI]:
-    @asynccontextmanager
-    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-        # One thread per slot, so that requests queue only in `RequestSlots`, which is fair.
-        current_default_thread_limiter().total_tokens = THREADS
-        yield
-        await run_in_threadpool(refusals.flush)
-
-    return lifespan
 
 
 def build_openapi_schema() -> dict[str, Any]:

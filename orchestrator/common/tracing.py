@@ -1,7 +1,7 @@
 """OpenTelemetry spans that are no-ops, and import nothing, until a tracer is set."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -19,11 +19,6 @@ def set_tracer(tracer: "Tracer | None") -> None:
     _tracer = tracer
 
 
-@contextmanager
-def span(name: str, attributes: Mapping[str, Attribute]) -> Iterator[None]:
+def span(name: str, attributes: Mapping[str, Attribute]) -> AbstractContextManager[object]:
     """Trace the enclosed block as a span, if tracing is on."""
-    if _tracer is None:
-        yield
-        return
-    with _tracer.start_as_current_span(name, attributes=attributes):
-        yield
+    return nullcontext() if _tracer is None else _tracer.start_as_current_span(name, attributes=attributes)

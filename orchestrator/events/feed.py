@@ -56,7 +56,8 @@ class EventFeed:
     database: Database
     filter_valid: Callable[[Collection[Principal]], Collection[Principal]]
     max_subscribers: int = MAX_SUBSCRIBERS
-    _subscribers: int = 0
+    subscribers: int = field(default=0, init=False)
+    """The number of event streams that clients have open."""
     _per_account: Counter[str] = field(default_factory=Counter)
     _streams: Counter[Principal] = field(default_factory=Counter)
     _revoked: set[Principal] = field(default_factory=set)
@@ -69,11 +70,6 @@ class EventFeed:
     _replay_limiter: RateLimiter = field(default_factory=lambda: RateLimiter(REPLAY_BURST, REPLAY_INTERVAL_S))
     _reading: ConcurrencyLimiter = field(default_factory=lambda: ConcurrencyLimiter(1))
     """Serialises replays. More threads would not read faster, and would starve other requests."""
-
-    @property
-    def subscribers(self) -> int:
-        """The number of event streams that clients have open."""
-        return self._subscribers
 
     def events_after(self, event_id: int, limit: int) -> tuple[StreamEvent, ...]:
         """Return up to `limit` events after an id, oldest first."""
@@ -91,7 +87,7 @@ class EventFeed:
             raise TooManyRequestsError(
                 f"you already have {limit} event streams open; close one first", _LATER_S
             )
-        if self._subscribers >= self.max_subscribers:
+        if self.subscribers >= self.max_subscribers:
             raise UnavailableError("the hub has too many open event streams; try again later")
 
     async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[Batch]:
@@ -106,7 +102,7 @@ class EventFeed:
         """
         # No await between the check and the count, or concurrent requests would all pass the check.
         self._require_room(principal)
-        self._subscribers += 1
+        self.subscribers += 1
         self._per_account[principal.account] += 1
         self._streams[principal] += 1
         try:
@@ -130,7 +126,7 @@ class EventFeed:
                         async with asyncio.timeout_at(heartbeat_s):
                             await wakeup.wait()
         finally:
-            self._subscribers -= 1
+            self.subscribers -= 1
             self._per_account[principal.account] -= 1
             if not self._per_account[principal.account]:
                 del self._per_account[principal.account]
@@ -138,7 +134,7 @@ class EventFeed:
             if not self._streams[principal]:
                 del self._streams[principal]
                 self._revoked.discard(principal)
-            if self._subscribers == 0 and self._poller is not None:
+            if self.subscribers == 0 and self._poller is not None:
                 self._poller.cancel()
                 self._poller = None
 

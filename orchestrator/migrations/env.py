@@ -4,15 +4,9 @@ from alembic import context
 
 from orchestrator.database.base import all_tables
 
-
-def run() -> None:
-    """Run the migrations in one transaction."""
-    connection = context.config.attributes["connection"]
-    context.configure(
-        connection=connection, target_metadata=all_tables(), render_as_batch=True, transactional_ddl=True
-    )
-    with context.begin_transaction():
-        context.run_migrations()
-
-
-run()
+connection = context.config.attributes["connection"]
+context.configure(
+    connection=connection, target_metadata=all_tables(), render_as_batch=True, transactional_ddl=True
+)
+with context.begin_transaction():
+    context.run_migrations()

@@ -8,7 +8,6 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 
 MAX_EVALUATIONS_PER_ROUND = 100
@@ -32,15 +31,12 @@ class EvaluationService:
             require_task(unit, record.task)
             if record.round != 0:
                 require_round(unit, record.task, record.round)
-            others = unit[EvaluationRepository].list_for_round(record.task, record.round)
-            if len(others) >= MAX_EVALUATIONS_PER_ROUND and record.name not in {each.name for each in others}:
+            in_round = EvaluationRecord.task == record.task, EvaluationRecord.round == record.round
+            others = unit.count(EvaluationRecord, *in_round, EvaluationRecord.name != record.name)
+            if others >= MAX_EVALUATIONS_PER_ROUND:
                 raise ConflictError(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")
             unit.merge(record)
-            facts: dict[str, str | int | bool | None] = {
-                "name": record.name,
-                "correct": record.correct,
-                "records": record.records,
-            }
+            facts = {name: getattr(record, name) for name in ("name", "correct", "records")}
             announcement = Announcement("evaluation.recorded", record.task, record.round, facts=facts)
             unit[StreamRepository].append(announcement, self.clock.now_unix_s())
         return record

@@ -35,10 +35,6 @@ class EvaluationRepository(Repository):
         query = select(EvaluationRecord).filter_by(task=task).where(tuple_(*order) > (after or (-1, "")))
         return list(self._session.scalars(query.order_by(*order).limit(limit)))
 
-    def list_for_round(self, task: int, round_number: int) -> list[EvaluationRecord]:
-        """Return a round's evaluations, unsorted."""
-        return list(self._session.scalars(select(EvaluationRecord).filter_by(task=task, round=round_number)))
-
     def largest_by_digest(self, digests: Collection[str]) -> dict[str, EvaluationResponse]:
         """Return each adapter's evaluation on its largest test set, keyed by adapter digest."""
         found = self._session.scalars(self._largest_first(digests)).all()

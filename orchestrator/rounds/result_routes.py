@@ -1,21 +1,22 @@
 """REST endpoints for the points and faults of closed rounds."""
 
 from functools import partial
+from operator import attrgetter
 
 from fastapi import APIRouter
 
-from collegium.web.keyset import Key, Page
+from collegium.web.keyset import Page
 from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.projection.state import ResultState
 from orchestrator.rounds.responses import build_fault_response
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["ledger"], route_class=AuthenticatedRoute)
+_sort_key = attrgetter("task", "round", "node")
 
 
 @router.get("/points")
@@ -32,7 +33,7 @@ def list_points(
         found = unit[ProjectionRepository].results(
             "points", paging.after(listing) or (), paging.limit + 1, task, node
         )
-    return listing.to_response(Page.from_rows(found, paging.limit, _place).map(PointsResponse.from_source))
+    return listing.to_response(Page.from_rows(found, paging.limit, _sort_key).map(PointsResponse.from_source))
 
 
 @router.get("/faults")
@@ -53,9 +54,5 @@ def list_faults(
             "fault", paging.after(listing) or (), paging.limit + 1, task, node
         )
         return listing.to_response(
-            Page.from_rows(found, paging.limit, _place).map(partial(build_fault_response, unit))
+            Page.from_rows(found, paging.limit, _sort_key).map(partial(build_fault_response, unit))
         )
-
-
-def _place(result: ResultState) -> Key:
-    return result.task, result.round, result.node

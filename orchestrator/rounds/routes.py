@@ -15,7 +15,7 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.rounds.reports import load_reports
+from orchestrator.rounds.reports import read_report
 from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
@@ -60,7 +60,13 @@ def list_reports(
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
-    found = load_reports(state, names, services[ArtifactService].store)
+    store = services[ArtifactService].store
+    found = (
+        ReportResponse.from_source(
+            each, node_name=names.get(each.node), report=read_report(store, each.report_digest)
+        )
+        for each in state.proposals
+    )
     return paging.paginate(listing, found, lambda report: (report.node.lower(),))
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from operator import attrgetter
 
 from sqlalchemy import delete, func, select, union
 
@@ -111,14 +112,7 @@ class SpecRepository(Repository):
             select(SpecMetadata.task_template).where(SpecMetadata.task_template.is_not(None))
         )
         task_templates = map(TaskTemplateResponse.model_validate, found)
-        return sorted(
-            task_templates,
-            key=lambda task_template: (
-                task_template.base_model,
-                task_template.adapter_bytes,
-                task_template.task_template,
-            ),
-        )
+        return sorted(task_templates, key=attrgetter("base_model", "adapter_bytes", "task_template"))
 
     def list_statistics(self, template: str) -> list[StatisticsResponse]:
         """Return each network's statistics for a task template, sorted by node."""

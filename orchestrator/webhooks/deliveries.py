@@ -182,16 +182,10 @@ def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Del
 
 def build_payload(event: StreamEvent) -> str:
     """Serialise an event as a Standard Webhooks payload, with `type`, `timestamp` and `data`."""
-    announcement = event.announcement
     timestamp = datetime.fromtimestamp(event.created_unix_s, UTC).isoformat().replace("+00:00", "Z")
-    data = {
-        "id": event.id,
-        "task": announcement.task,
-        "round": announcement.round,
-        "node": announcement.node,
-        "facts": dict(announcement.facts),
-    }
-    return json.dumps({"type": announcement.kind, "timestamp": timestamp, "data": data})
+    data = {"id": event.id, **vars(event.announcement)}
+    kind = data.pop("kind")
+    return json.dumps({"type": kind, "timestamp": timestamp, "data": data})
 
 
 def backoff_s(attempts: int) -> int:

@@ -174,9 +174,7 @@ class Indexer:
         with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
                 raise ChainError("another worker indexed the same blocks")
-            self._project(unit, batch)
-            _revoke_credentials(unit, batch)
-            self._announce(unit, batch)
+            self._project_new(unit, batch)
             # The outbox may have seen a block that left the chain before it was indexed.
             hashes = {block.number: block.hash for block in batch.blocks}
             for intent in unit[OutboxRepository].settled_from_block(batch.blocks[0].number):
@@ -205,9 +203,7 @@ class Indexer:
             unit[ProjectionRepository].rewind(fork.number)
             self._reopen(unit, fork.number + 1, batches, head)
             for batch in batches:
-                self._project(unit, batch)
-                _revoke_credentials(unit, batch)
-                self._announce(unit, batch)
+                self._project_new(unit, batch)
 
     def _fork(self, last: Block) -> Block | None:
         """Return the newest indexed block that is still on the chain, or None if no stored one is."""
@@ -238,20 +234,17 @@ class Indexer:
         unit[ProjectionRepository].add_blocks(batch.blocks)
         unit[ProjectionRepository].set_last_block(batch.last, max(batch.last.number - self.confirmations, -1))
 
-    def _announce(self, unit: UnitOfWork, batch: _Batch) -> None:
-        for indexed in batch.events:
-            for announcement in translate_chain_event(indexed.event):
+    def _project_new(self, unit: UnitOfWork, batch: _Batch) -> None:
+        """Project new events, delete the credentials that they make invalid, and publish them."""
+        self._project(unit, batch)
+        for event in (indexed.event for indexed in batch.events):
+            if isinstance(event, NodeDismissed):
+                revoke_node(unit, event.node)
+            elif isinstance(event, SignerRotated):
+                revoke_replaced_signers(unit, event.node, event.signer)
+            for announcement in translate_chain_event(event):
                 unit[StreamRepository].append(announcement, self.clock.now_unix_s())
                 logger.info("%s", _format_announcement(announcement))
-
-
-def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
-    """Delete the credentials that a dismissal or a new signing key has made invalid."""
-    for event in (indexed.event for indexed in batch.events):
-        if isinstance(event, NodeDismissed):
-            revoke_node(unit, event.node)
-        elif isinstance(event, SignerRotated):
-            revoke_replaced_signers(unit, event.node, event.signer)
 
 
 def _split_batch(batch: _Batch) -> Iterator[_Batch]:

@@ -422,7 +422,7 @@ class Hub:
     def is_outbox_empty(self) -> bool:
         """Return whether the outbox has no queued intents and no open slots."""
         with suppress(DatabaseUnavailableError), self.database.read() as unit:
-            return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
+            return not unit[OutboxRepository].queued() and not unit[OutboxRepository].open_slots()
         return False
 
     def is_up_to_date(self) -> bool:

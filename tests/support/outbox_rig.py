@@ -149,7 +149,7 @@ class OutboxRig:
 
     def _is_settled(self) -> bool:
         with self.database.read() as unit:
-            return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
+            return not unit[OutboxRepository].queued() and not unit[OutboxRepository].open_slots()
 
     def _work_until(self, processor: OutboxProcessor, is_done: Callable[[], bool]) -> None:
         for _ in range(MAX_STEPS):

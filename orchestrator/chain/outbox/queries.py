@@ -65,8 +65,7 @@ class OutboxRepository(Repository):
 
     def by_key(self, key: str) -> Intent | None:
         """Return the outbox call with this idempotency key, or None."""
-        row = self._session.scalar(select(IntentRow).where(IntentRow.key == key))
-        return None if row is None else _intent(row)
+        return self.by_keys([key]).get(key)
 
     def by_keys(self, keys: Sequence[str]) -> dict[str, Intent]:
         """Return the outbox calls that exist for these idempotency keys, by key."""
@@ -82,11 +81,6 @@ class OutboxRepository(Repository):
         """Return the contract calls that have no signed transaction yet, oldest first."""
         query = select(IntentRow).where(IntentRow.status == IntentStatus.QUEUED.value).order_by(IntentRow.id)
         return [_intent(row) for row in self._session.scalars(query)]
-
-    def has_queued(self) -> bool:
-        """Return whether any contract call in the outbox has no signed transaction yet."""
-        query = select(IntentRow.id).where(IntentRow.status == IntentStatus.QUEUED.value).limit(1)
-        return self._session.scalar(query) is not None
 
     def open_slots(self) -> list[Slot]:
         """Return the signed but unmined transactions, grouped and ordered by sender and nonce.

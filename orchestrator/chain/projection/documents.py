@@ -115,17 +115,16 @@ class DocumentStore:
         query = select(LABELS.c.key).filter_by(label=label, value=value).limit(1)
         return self._session.scalar(query) is not None
 
-    def newest(self, kind: type[Body], label: Label, value: str, under: str | None, limit: int) -> list[Body]:
+    def newest(self, kind: type[Body], label: Label, value: str, limit: int) -> list[Body]:
         """Return the state objects (documents) indexed under `label` = `value`, latest indexed first.
 
         Args:
             kind: The documents' type.
             label: The secondary index to search.
             value: The label's value.
-            under: Search only below this parent key, such as a task's key for its rounds; None searches all.
             limit: Maximum number of documents.
         """
-        keys = _keys(kind, label, value).where(_within(LABELS.c.key, under))
+        keys = _keys(kind, label, value)
         query = keys.with_only_columns(_body(LABELS.c.key)).order_by(LABELS.c.block.desc(), LABELS.c.key)
         return _parse(kind, self._session.scalars(query.limit(limit), {"of_kind": KINDS[kind]}))
 

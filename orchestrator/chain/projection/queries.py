@@ -240,14 +240,13 @@ class ProjectionRepository(Repository):
         labels, under = {Label.HAS: having, Label.NODE: node}, None if task is None else build_key(task)
         return self._documents.find(ResultState, labels, under=under, after=build_key(*after), limit=limit)
 
-    def newest_faults(self, limit: int, task: int | None = None) -> list[ResultState]:
-        """Return nodes' latest failures in rounds, such as an unrevealed vote, optionally for one task."""
-        under = None if task is None else build_key(task)
-        return self._documents.newest(ResultState, Label.HAS, "fault", under, limit)
+    def newest_faults(self, limit: int) -> list[ResultState]:
+        """Return nodes' latest failures in rounds, such as an unrevealed vote."""
+        return self._documents.newest(ResultState, Label.HAS, "fault", limit)
 
     def newest_results(self, node: str, limit: int) -> list[ResultState]:
         """Return a node's reward points and recorded failures per round, newest first, up to ``limit``."""
-        return self._documents.newest(ResultState, Label.NODE, node, None, limit)
+        return self._documents.newest(ResultState, Label.NODE, node, limit)
 
     def open_rounds(self) -> list[RoundState]:
         """Return all open rounds, ordered by task."""

@@ -11,7 +11,7 @@ from contracts.api.models import CardLimitation
 from contracts.digests import sha256_digest
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.models.cards import LIMITS
-from orchestrator.rounds.reports import load_reports
+from orchestrator.rounds.reports import read_report
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS, task_spec
@@ -139,7 +139,7 @@ def test_invalid_report_is_returned_as_none(rig: Rig, data: bytes, monkeypatch: 
         state = unit[ProjectionRepository].round(1, 2)
         assert state is not None
     changed = replace(state, proposals=tuple(replace(each, report_digest=digest) for each in state.proposals))
-    assert {each.report for each in load_reports(changed, {}, rig.artifacts)} == {None}
+    assert {read_report(rig.artifacts, each.report_digest) for each in changed.proposals} == {None}
 
 
 def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:

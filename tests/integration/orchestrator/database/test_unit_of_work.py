@@ -106,7 +106,6 @@ def test_newest_faults_are_ordered_by_block_and_not_by_task(database: SqlDatabas
     with database.read() as unit:
         assert unit[ProjectionRepository].newest_faults(9) == [newer, older]
         assert unit[ProjectionRepository].newest_faults(1) == [newer]
-        assert unit[ProjectionRepository].newest_faults(9, task=2) == [older]
 
 
 def test_rewind_removes_versions_and_their_lookup_keys(database: SqlDatabase) -> None:

@@ -101,7 +101,7 @@ def test_invalid_message_is_refused_early(rig: Rig) -> None:
     for where, body, status, code in cases:
         assert status_and_code(rig, where, body) == (status, code), (where, code)
     with rig.database.read() as unit:
-        assert not unit[OutboxRepository].has_queued()
+        assert not unit[OutboxRepository].queued()
         assert not unit[OutboxRepository].open_slots()
 
 

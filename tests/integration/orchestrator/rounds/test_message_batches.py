@@ -98,7 +98,7 @@ def test_each_message_has_its_own_intent_and_audit_row(rig: Rig, concurrent_send
     assert {intent.status for intent in intents} == {IntentStatus.QUEUED}
     with rig.database.read() as unit:
         assert unit[OutboxRepository].queued() == intents
-        assert unit[OutboxRepository].has_queued()
+        assert unit[OutboxRepository].queued()
     assert rows(rig) == [(f"person {place}", f"request-{place}") for place in range(len(calls))]
     assert rig.round_in("revealing")["votes"][0]["committed"]
 
