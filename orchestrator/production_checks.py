@@ -1,6 +1,7 @@
 """Start-up checks that reject plain HTTP, weak secrets and readable secret files in production."""
 
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -23,38 +24,30 @@ def find_insecure_settings(settings: Settings) -> tuple[str, ...]:
     return (*_addresses(settings), *_secrets(settings), *_files(settings))
 
 
-def _addresses(settings: Settings) -> list[str]:
-    found = []
+def _addresses(settings: Settings) -> Iterator[str]:
     if settings.public_url is None or urlsplit(settings.public_url).scheme != "https":
-        found.append(
-            f"{describe_setting('public_url')} must be the https address by which the hub is reached"
-        )
+        yield f"{describe_setting('public_url')} must be the https address by which the hub is reached"
     if settings.oidc_issuer is not None and urlsplit(settings.oidc_issuer).scheme != "https":
-        found.append(f"{describe_setting('oidc_issuer')} must be https")
-    return found
+        yield f"{describe_setting('oidc_issuer')} must be https"
 
 
-def _secrets(settings: Settings) -> list[str]:
-    files = {describe_setting("webhook_key_file"): settings.webhook_key_file}
+def _secrets(settings: Settings) -> Iterator[str]:
+    files = {"webhook_key_file": settings.webhook_key_file}
     if settings.oidc_issuer is not None:
-        files[describe_setting("oidc_client_secret_file")] = settings.oidc_client_secret_file
-    found = [
-        f"{name} must hold {_MIN_SECRET_LENGTH} random characters"
-        for name, file in files.items()
-        if file is not None and _is_weak(file)
-    ]
+        files["oidc_client_secret_file"] = settings.oidc_client_secret_file
+    for name, file in files.items():
+        if file is not None and _is_weak(file):
+            yield f"{describe_setting(name)} must hold {_MIN_SECRET_LENGTH} random characters"
+    database = describe_setting("database_url")
     try:
         password = make_url(settings.database_url).password
     except ArgumentError:
-        return [*found, f"{describe_setting('database_url')} is not a valid database URL"]
+        yield f"{database} is not a valid database URL"
+        return
     if password is not None and (
         len(password) < _MIN_PASSWORD_LENGTH or len(set(password)) < _MIN_DIFFERENT_OF_PASSWORD
     ):
-        found.append(
-            f"{describe_setting('database_url')} needs a password of "
-            f"{_MIN_PASSWORD_LENGTH} random characters or more"
-        )
-    return found
+        yield f"{database} needs a password of {_MIN_PASSWORD_LENGTH} random characters or more"
 
 
 def _is_weak(file: Path) -> bool:
@@ -65,23 +58,14 @@ def _is_weak(file: Path) -> bool:
     return len(secret) < _MIN_SECRET_LENGTH or len(set(secret)) < _MIN_DIFFERENT
 
 
-def _files(settings: Settings) -> list[str]:
-    files = [
-        (describe_setting("relayer_key_file"), settings.relayer_key_file),
-        (describe_setting("oidc_client_secret_file"), settings.oidc_client_secret_file),
-        (describe_setting("webhook_key_file"), settings.webhook_key_file),
-    ]
-    if settings.token_folder.is_dir():
-        files += [
-            (describe_setting("token_folder"), file)
-            for file in sorted(settings.token_folder.iterdir())
-            if file.is_file()
-        ]
-    return [
-        f"{name}: {file} can be read by others; run chmod 600 on it"
-        for name, file in files
-        if file is not None and _others_read(file)
-    ]
+def _files(settings: Settings) -> Iterator[str]:
+    names = ("relayer_key_file", "oidc_client_secret_file", "webhook_key_file")
+    files = [(name, getattr(settings, name)) for name in names]
+    if (folder := settings.token_folder).is_dir():
+        files += [("token_folder", file) for file in sorted(folder.iterdir()) if file.is_file()]
+    for name, file in files:
+        if file is not None and _others_read(file):
+            yield f"{describe_setting(name)}: {file} can be read by others; run chmod 600 on it"
 
 
 def _others_read(file: Path) -> bool:

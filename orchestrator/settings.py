@@ -267,16 +267,14 @@ class Settings(BaseSettings):
         """Read the webhook master key; None if webhooks are disabled. Raises `SettingsError`."""
         if self.webhook_key_file is None:
             return None
+        at = f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}"
         try:
             key = self.webhook_key_file.read_bytes().strip()
         except OSError as error:
-            raise SettingsError(
-                f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}: {error.strerror}"
-            ) from error
+            raise SettingsError(f"{at}: {error.strerror}") from error
         if len(key) < _MIN_KEY_BYTES:
             raise SettingsError(
-                f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}: "
-                f"fewer than {_MIN_KEY_BYTES} bytes; `openssl rand -hex 32` makes a key"
+                f"{at}: fewer than {_MIN_KEY_BYTES} bytes; `openssl rand -hex 32` makes a key"
             )
         return key
 
