@@ -9,7 +9,6 @@ import pytest
 
 from contracts.api.models import CardLimitation
 from contracts.digests import sha256_digest
-from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.models.cards import LIMITS
 from orchestrator.rounds.reports import read_report
 from tests.support.databases import Databases
@@ -134,12 +133,7 @@ NO_REPORTS = (
 @pytest.mark.parametrize("data", NO_REPORTS)
 def test_invalid_report_is_returned_as_none(rig: Rig, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rig.artifacts, "_space", replace(rig.artifacts._space, limit_bytes=1 << 20))
-    digest = rig.put(data)
-    with rig.database.read() as unit:
-        state = unit[ProjectionRepository].round(1, 2)
-        assert state is not None
-    changed = replace(state, proposals=tuple(replace(each, report_digest=digest) for each in state.proposals))
-    assert {read_report(rig.artifacts, each.report_digest) for each in changed.proposals} == {None}
+    assert read_report(rig.artifacts, rig.put(data)) is None
 
 
 def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:

@@ -385,7 +385,15 @@ def test_pending_refusal_counts_are_flushed_on_shutdown(rig: Rig) -> None:
 def test_log_is_append_only(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
     writing = {"append"}
-    assert public == writing | {"last", "search", "has_entry", "rows", "first_with_other_role", "last_epoch"}
+    assert public == writing | {
+        "last",
+        "last_number",
+        "search",
+        "has_entry",
+        "rows",
+        "first_with_other_role",
+        "last_epoch",
+    }
     with rig.database.write() as unit:
         first = unit[AuditRepository].append(ENTRY)
     # The schema itself prevents a second successor of a row.
