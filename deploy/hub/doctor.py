@@ -43,7 +43,7 @@ from orchestrator.cli.system_users import PROXY, SUPERLINK, acting_as, become, f
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files
-from orchestrator.database.lease.tables import ONLY_ROW, Lease
+from orchestrator.database.tables import ONLY_ROW, Lease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.production_checks import find_insecure_settings
 from orchestrator.rounds.flower.ports import FlowerError

@@ -21,7 +21,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database
-from orchestrator.database.alerts.tables import AlertRecord, load_alerts
+from orchestrator.database.tables import AlertRecord, load_alerts
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService

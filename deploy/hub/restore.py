@@ -35,7 +35,7 @@ from orchestrator.cli.system_users import acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import DatabaseUnavailableError, DigestMismatchError
 from orchestrator.composition import open_artifacts, open_database
-from orchestrator.database.lease.tables import Lease
+from orchestrator.database.tables import Lease
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import (
     ChallengeKeyRow,

@@ -65,7 +65,7 @@ def rebuild(
     from collegium.web.audit_context import audit_as, build_local_context
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
-    from orchestrator.database.lease.service import LeaseLostError, WorkerLease
+    from orchestrator.database.lease import LeaseLostError, WorkerLease
 
     replica_file = scratch / _replica_name(settings)
     if settings.user is None:

@@ -4,6 +4,8 @@ A write transaction holds the database's write lock from its start. It commits w
 back on an exception.
 """
 
+import threading
+import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
@@ -17,8 +19,7 @@ from collegium.web.errors import ConflictError
 from collegium.web.keyset import Key, Page
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database.base import Base
-from orchestrator.database.engine import open_engine, with_write_lock
-from orchestrator.database.write_lock import WriteLock
+from orchestrator.database.engine import LOCK_POLL_S, LOCK_TIMEOUT_S, open_engine, with_write_lock
 
 _NOT_MIGRATED = ("42P01", "42703")
 """PostgreSQL's codes for a missing table and column. SQLite raises `OperationalError` for both."""
@@ -143,7 +144,7 @@ class SqlDatabase:
     def __init__(self, engine: Engine) -> None:
         self._reading = engine
         self._writing = with_write_lock(engine)
-        self._write_lock = WriteLock()
+        self._write_lock = threading.Lock()
 
     @contextmanager
     def read(self) -> Iterator[UnitOfWork]:
@@ -154,12 +155,26 @@ class SqlDatabase:
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
         """Open a write transaction that commits at the end of the block, or rolls back on an exception."""
-        with _translated(), self._write_lock, _WritingUnit(self._writing) as unit, unit.begin():
+        with _translated(), self._hold_write_lock(), _WritingUnit(self._writing) as unit, unit.begin():
             yield unit
 
     def close(self) -> None:
         """Close all connections."""
         self._reading.dispose()
+
+    @contextmanager
+    def _hold_write_lock(self) -> Iterator[None]:
+        """Queue this process's writers before they take a connection from the pool, which readers need."""
+        must_wait = not self._write_lock.acquire(blocking=False)
+        if must_wait and not self._write_lock.acquire(timeout=LOCK_TIMEOUT_S):
+            raise DatabaseUnavailableError("timed out waiting for other database writers")
+        try:
+            if must_wait:
+                # Without this delay, this process would always win the database's lock again.
+                time.sleep(LOCK_POLL_S)
+            yield
+        finally:
+            self._write_lock.release()
 
 
 def connect_database(database_url: str) -> SqlDatabase:

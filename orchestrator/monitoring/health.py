@@ -11,7 +11,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
 from orchestrator.common.errors import DatabaseUnavailableError
-from orchestrator.database.alerts.tables import load_alerts
+from orchestrator.database.tables import load_alerts
 from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.services import ServicesDep
 

@@ -23,7 +23,7 @@ from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_h
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.alerts.tables import SUBJECTS, load_alerts
+from orchestrator.database.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
 from orchestrator.tasks.responses import build_task_responses
 from orchestrator.web.access.concurrency_limiter import THREADS

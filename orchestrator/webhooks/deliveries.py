@@ -21,7 +21,7 @@ from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import WebhookRefusedError
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.lease.service import LeaseLostError
+from orchestrator.database.lease import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.webhooks.ports import WebhookDeliveryError, WebhookReceivers

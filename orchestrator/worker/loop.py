@@ -28,7 +28,7 @@ from orchestrator.chain.rpc_health.service import RpcHealthCheck
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.composition import load_webhook_config, open_artifacts, open_database
-from orchestrator.database.lease.service import LeasedDatabase, LeaseLostError, WorkerLease
+from orchestrator.database.lease import LeasedDatabase, LeaseLostError, WorkerLease
 from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs

@@ -11,7 +11,7 @@ from orchestrator.chain.ports import Block, ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.rows import first_difference
 from orchestrator.database import Database
-from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
+from orchestrator.database.lease import LeasedDatabase, WorkerLease
 from orchestrator.worker.indexer import Indexer
 
 _MAX_ATTEMPTS = 20

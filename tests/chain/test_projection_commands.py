@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from collegium.cli.main import app
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.database import SqlDatabase
-from orchestrator.database.lease.tables import ONLY_ROW, Lease
+from orchestrator.database.tables import ONLY_ROW, Lease
 from orchestrator.worker.indexer import Indexer
 from tests.chain.world import World
 from tests.support.databases import new_database, open_test_database

@@ -22,7 +22,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.composition import WebhookConfig
 from orchestrator.database import Database
-from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
+from orchestrator.database.lease import LeasedDatabase, WorkerLease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns

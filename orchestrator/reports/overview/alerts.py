@@ -11,7 +11,7 @@ from contracts.api.overview import Alert, OverviewResponse, ProblemKind
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
 from orchestrator.chain.rpc_health.tables import EndpointHealth
-from orchestrator.database.alerts.tables import AlertRecord
+from orchestrator.database.tables import AlertRecord
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import filter_member_signatures
 from orchestrator.governance.enrolment.tables import EnrolmentRecord

@@ -25,7 +25,7 @@ from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
-from orchestrator.database.alerts.tables import AlertRecord
+from orchestrator.database.tables import AlertRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.service import EnrolmentService

@@ -23,7 +23,7 @@ from orchestrator import dashboard
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard import assets, live
 from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, get_translator, negotiate_language
-from orchestrator.database.alerts.tables import AlertRecord
+from orchestrator.database.tables import AlertRecord
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService

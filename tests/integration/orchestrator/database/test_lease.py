@@ -9,8 +9,8 @@ import pytest
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.database.lease.service import LeaseLostError, claim_lease
-from orchestrator.database.lease.tables import Lease
+from orchestrator.database.lease import LeaseLostError, claim_lease
+from orchestrator.database.tables import Lease
 from orchestrator.worker.loop import Worker
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import LEASE_S, Rig

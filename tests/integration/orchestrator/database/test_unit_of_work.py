@@ -22,7 +22,7 @@ from orchestrator.chain.projection.state import (
     TreasuryState,
 )
 from orchestrator.common.errors import DatabaseUnavailableError
-from orchestrator.database import SqlDatabase, connect_database, engine, write_lock
+from orchestrator.database import SqlDatabase, connect_database, engine, unit_of_work
 from orchestrator.database.engine import open_engine, with_write_lock
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -168,7 +168,7 @@ def test_process_is_not_starved_by_the_threads_of_another(tmp_path: Path) -> Non
 def test_waiting_to_write_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = SqliteDatabases().new(tmp_path)
     monkeypatch.setattr(engine, "LOCK_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(write_lock, "LOCK_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(unit_of_work, "LOCK_TIMEOUT_S", 0.05)
     one, other = connect_database(url), connect_database(url)
     with one.write() as unit:
         unit[StreamRepository].append(Announcement("first"), 0)

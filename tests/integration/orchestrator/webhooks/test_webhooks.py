@@ -20,7 +20,7 @@ from collegium.cli.main import app
 from orchestrator.common.errors import WebhookRefusedError
 from orchestrator.composition import WebhookConfig
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.lease.service import LeaseLostError
+from orchestrator.database.lease import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.webhooks.addresses import Address, is_public

@@ -14,7 +14,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.database import SqlDatabase
 from orchestrator.database.engine import open_engine
-from orchestrator.database.lease.service import LeaseLostError, WorkerLease
+from orchestrator.database.lease import LeaseLostError, WorkerLease
 from orchestrator.events.queries import StreamRepository
 from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 from tests.support.databases import Databases, new_database, open_test_database

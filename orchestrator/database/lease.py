@@ -18,7 +18,7 @@ from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_ske
 from collegium.web.errors import ApiError
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.lease.tables import ONLY_ROW, Lease
+from orchestrator.database.tables import ONLY_ROW, Lease
 
 logger = logging.getLogger(__name__)
 

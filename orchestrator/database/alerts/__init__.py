@@ -1,1 +1,0 @@
-"""Operational alerts from the worker, such as expiring certificates or low gas."""
