@@ -81,6 +81,5 @@ class FullFineTuning(SpecModel):
     method: Literal["full"]
 
 
-Adapter = Annotated[
-    Lora | Ia3 | PromptTuning | PTuning | PrefixTuning | FullFineTuning, Field(discriminator="method")
-]
+VirtualTokens = PromptTuning | PTuning | PrefixTuning
+Adapter = Annotated[Lora | Ia3 | VirtualTokens | FullFineTuning, Field(discriminator="method")]

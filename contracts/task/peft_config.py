@@ -3,7 +3,12 @@
 import numpy as np
 
 from contracts.adapter.manifest import Manifest, Tensors
-from contracts.task.adapter import FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
+from contracts.task.adapter import (
+    FullFineTuning,
+    Ia3,
+    Lora,
+    VirtualTokens,
+)
 from contracts.task.base_model import HubSource
 from contracts.task.spec import TaskSpec
 
@@ -49,15 +54,15 @@ def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
                 # Their vectors are rows, which scale the input; the others are columns.
                 "feedforward_modules": sorted(name for name, shape in shapes.items() if shape[:1] == (1,)),
             }
-        case PromptTuning() | PrefixTuning() as tuning:
-            return config | {
-                "peft_type": tuning.method.upper(),
-                "num_virtual_tokens": tuning.num_virtual_tokens,
-            }
-        case PTuning() as tuning:
-            return config | {"peft_type": "P_TUNING", **tuning.model_dump(exclude={"method"})}
         case FullFineTuning():
             return None
+        case tuning:
+            return config | describe_virtual_tokens(tuning)
+
+
+def describe_virtual_tokens(tuning: VirtualTokens) -> dict[str, object]:
+    """Return the keys of PEFT's config for prompt, p- or prefix tuning."""
+    return {"peft_type": tuning.method.upper(), **tuning.model_dump(exclude={"method"})}
 
 
 def encode_virtual_tokens(encoder: Tensors) -> bytes:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning, PTuning
+from contracts.task.adapter import FullFineTuning, PTuning, VirtualTokens
 from contracts.task.data import ChoicesData, LanguageData, TextData, require_language_data, uses_reasoning
 from contracts.task.peft_config import (
     PEFT_CONFIG_FILE,
@@ -92,7 +92,7 @@ def _merge(spec: TaskSpec, tensors: Tensors, model_folder: Path) -> Any:
     A quantized base model is dequantized and stays so, because rounding to 4 bits again would erase much of
     the adapter's change.
     """
-    if isinstance(spec.adapter, PromptTuning | PTuning | PrefixTuning):
+    if isinstance(spec.adapter, VirtualTokens):
         raise InvalidInputError(
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )

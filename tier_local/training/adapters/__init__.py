@@ -1,4 +1,4 @@
-"""Fine-tuning methods, one module each: LoRA, IA³, prompt, p- and prefix tuning, and full fine-tuning.
+"""Fine-tuning methods: LoRA, IA³, prompt, p- and prefix tuning, and full fine-tuning.
 
 Adapter tensors are float32 and use PEFT's names (`get_peft_model_state_dict`), so an exported adapter loads
 anywhere. The task's manifest lists their names and shapes. Training must be resumable from the adapter file
@@ -18,7 +18,7 @@ from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from tier_local.errors import InvalidInputError, is_out_of_memory
 from tier_local.models.language_model import LanguageModel
-from tier_local.training.adapters import full, ia3, lora, p_tuning, prefix_tuning, prompt_tuning
+from tier_local.training.adapters import full, ia3, lora, virtual_tokens
 from tier_local.training.adapters.attached import AttachedAdapter
 
 if TYPE_CHECKING:
@@ -38,12 +38,8 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
             return lora.attach(model, spec)
         case Ia3():
             return ia3.attach(model, spec)
-        case PromptTuning():
-            return prompt_tuning.attach(model, spec)
-        case PTuning():
-            return p_tuning.attach(model, spec)
-        case PrefixTuning():
-            return prefix_tuning.attach(model, spec)
+        case PromptTuning() | PTuning() | PrefixTuning():
+            return virtual_tokens.attach(model, spec)
         case FullFineTuning():
             return full.attach(model)
 
@@ -88,11 +84,11 @@ def _attach_and_initialize(
         case Lora():
             lora.initialize(attached, random)
         case PromptTuning():
-            prompt_tuning.initialize(attached, model, random)
+            virtual_tokens.initialize_prompt(attached, model, random)
         case PTuning():
-            p_tuning.initialize(attached, random)
+            virtual_tokens.initialize_encoder(attached, random)
         case PrefixTuning():
-            prefix_tuning.initialize(attached, model, random)
+            virtual_tokens.initialize_prefix(attached, model, random)
         case Ia3() | FullFineTuning():
             # Already initialized by `attach`: scaling vectors of one, or weight deltas of zero.
             pass
