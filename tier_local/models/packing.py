@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
@@ -89,16 +89,14 @@ class PackedBatch:
         rows = min([1, *fitting], key=operations)
         if rows == 1:
             return None
-        packing = cls._as_trees(rows_BT, shared_B, rows, pack_tokens(rows))
-        index_BT = torch.empty_like(packing.source_index)
-        index_BT[torch.from_numpy(order_B)] = packing.source_index
-        parts = (packing.tokens, packing.position_ids, packing.attends, index_BT)
-        return cls(*(part.to(input_ids_BT.device) for part in parts))
+        *trees, sorted_index_BT = cls._as_trees(rows_BT, shared_B, rows, pack_tokens(rows))
+        parts = (*trees, sorted_index_BT[np.argsort(order_B)])
+        return cls(*(torch.from_numpy(part).to(input_ids_BT.device) for part in parts))
 
-    @classmethod
+    @staticmethod
     def _as_trees(
-        cls, rows_BT: NDArray[np.int64], shared_B: NDArray[np.int64], rows: int, pack_tokens: int
-    ) -> PackedBatch:
+        rows_BT: NDArray[np.int64], shared_B: NDArray[np.int64], rows: int, pack_tokens: int
+    ) -> tuple[NDArray[Any], ...]:
         """Build packs of `rows` rows; `shared_B` is each row's common prefix length with the previous."""
         count, longest = rows_BT.shape
         packs = -(-count // rows)
@@ -121,12 +119,7 @@ class PackedBatch:
             attends_GNN[pack][np.ix_(own_T, index_T)] = causal_TT[shared:length, :length]
             used += length - shared
         index_BT += np.arange(count)[:, None] // rows * pack_tokens
-        return cls(
-            tokens=torch.from_numpy(tokens_GN),
-            position_ids=torch.from_numpy(positions_GN),
-            attends=torch.from_numpy(attends_GNN),
-            source_index=torch.from_numpy(index_BT),
-        )
+        return tokens_GN, positions_GN, attends_GNN, index_BT
 
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
         """Return `input_ids`, `position_ids` and `attention_mask` for a forward pass over the packed rows.

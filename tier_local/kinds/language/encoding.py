@@ -351,7 +351,14 @@ class Encoder:
         if self._template is None:
             return "".join(f"{message['content']}\n" for message in messages)
         try:
-            return self._apply_template(messages, add_generation_prompt)
+            rendered: str = self._tokenizer.apply_chat_template(
+                messages,
+                chat_template=self._template,
+                tokenize=False,
+                add_generation_prompt=add_generation_prompt,
+                date_string=_DATE,
+            )
+            return rendered
         except Exception as error:
             # Chat templates are third-party code and can raise any exception.
             if messages[0]["role"] == "system" and len(messages) > 1:
@@ -361,16 +368,6 @@ class Encoder:
             raise InvalidInputError(
                 f"the base model's chat template rejects the record: {type(error).__name__}"
             ) from None
-
-    def _apply_template(self, messages: list[dict[str, str]], add_generation_prompt: bool) -> str:
-        rendered: str = self._tokenizer.apply_chat_template(
-            messages,
-            chat_template=self._template,
-            tokenize=False,
-            add_generation_prompt=add_generation_prompt,
-            date_string=_DATE,
-        )
-        return rendered
 
     def _append_eos(self, text: str) -> str:
         """Append the EOS token unless the text already ends with a control token."""
@@ -418,7 +415,6 @@ def batches_by_length(
     """
     lengths = np.array([len(example.input_ids) for example in examples]).reshape(-1, group).max(axis=1)
     indices: list[int] = []
-    longest = 0
     for record in np.argsort(lengths, kind="stable"):
         longest = int(lengths[record])
         for index in range(record * group, (record + 1) * group):

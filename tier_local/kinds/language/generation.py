@@ -113,13 +113,8 @@ def generate_completions(
 
 def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) -> Iterator[list[int]]:
     """Batch prompt indices by length, longest first so that running out of memory shows at once."""
-    indices: list[int] = []
-    longest = 0
-    for index in sorted(range(len(prompts)), key=lambda index: -len(prompts[index])):
-        longest = longest or len(prompts[index]) + max_new_tokens
-        if indices and (len(indices) == _BATCH_ROWS or (len(indices) + 1) * longest > _BATCH_TOKENS):
-            yield indices
-            indices, longest = [], len(prompts[index]) + max_new_tokens
-        indices.append(index)
-    if indices:
-        yield indices
+    order = sorted(range(len(prompts)), key=lambda index: -len(prompts[index]))
+    while order:
+        rows = max(1, min(_BATCH_ROWS, _BATCH_TOKENS // (len(prompts[order[0]]) + max_new_tokens)))
+        yield order[:rows]
+        del order[:rows]

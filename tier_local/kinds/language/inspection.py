@@ -7,7 +7,6 @@ from transformers import PreTrainedTokenizerFast
 from contracts.sanitize import sanitize_text
 from contracts.task.data import LanguageData
 from tier_local.data.records import Record, RecordReader
-from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import Inspection
 from tier_local.kinds.language.encoding import Encoder, Example
 
@@ -72,7 +71,4 @@ class RecordInspector:
 
     def _encode(self, record: Record) -> Example | None:
         """Return the example as it is trained on, or None if it is skipped."""
-        try:
-            return self._encoder.encode([record]).examples[0]
-        except InvalidInputError:
-            return None
+        return next(iter(self._encoder.encode([record], on_unusable=lambda _: None).examples), None)

@@ -36,13 +36,13 @@ from tier_local.kinds.language.export import export_model
 from tier_local.kinds.language.inspection import RecordInspector
 from tier_local.kinds.language.layouts import ConversationLayout
 from tier_local.kinds.language.model import CausalLmModel
-from tier_local.kinds.language.sizing import estimate_step_cost, require_fits_context
+from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
 from tier_local.kinds.language.synthetic import build_synthetic_conversation
 from tier_local.kinds.metrics import compute_text_metrics, decode_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model
-from tier_local.models.model_size import estimate_weight_bytes
+from tier_local.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.task_model import ProgressCallback, ShardedModel
@@ -95,8 +95,15 @@ class CausalLm(TaskKind[Example]):
         return RecordInspector(self.data, self.tokenizer)
 
     def require_fits(self, spec: TaskSpec) -> None:
-        """Compare `max_tokens` with the model's context length."""
-        require_fits_context(spec, self.model_folder)
+        """Compare `max_tokens`, plus virtual tokens, with the model's context length."""
+        context_length = get_context_length(self.model_folder)
+        longest = self.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
+        # Beyond it, models with learned position embeddings fail, and others degrade.
+        if context_length is not None and longest > context_length:
+            raise InvalidInputError(
+                f"data/max_tokens: the task allows {longest} tokens, but the base model's context length is "
+                f"{context_length}; lower max_tokens"
+            )
 
     def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
         """Estimate the worst case from the model's configuration."""

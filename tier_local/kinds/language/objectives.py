@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
@@ -40,29 +40,6 @@ class TargetPositions:
     targets: NDArray[np.int64]
 
 
-class Objective(Protocol):
-    """A training objective: which rows the model sees, and which logits the loss covers."""
-
-    @property
-    def scored_tokens(self) -> Tensor | None:
-        """The ids of the tokens whose logits enter the loss, or None for the whole vocabulary."""
-
-    def training_row(self, example: Example) -> Example:
-        """Return the token sequence that the model is trained on for an example."""
-
-    def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the token sequences to score when evaluating an example: one, or one per label."""
-
-    def target_positions(self, batch: Batch) -> TargetPositions:
-        """Return the positions in a batch whose logits enter the loss, and the target class at each."""
-
-    def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """Reduce `(N, vocabulary)` logits to the classes that the loss compares, in float32 or wider.
-
-        These are the whole vocabulary, or only the labels' tokens in a single-token classification task.
-        """
-
-
 class NextTokenObjective:
     """Cross-entropy over the whole vocabulary, for every token in the loss mask.
 
@@ -72,7 +49,8 @@ class NextTokenObjective:
 
     def __init__(self, label_token_ids: Sequence[Sequence[int]] = ()) -> None:
         self._label_token_ids = label_token_ids
-        self.scored_tokens = None
+        self.scored_tokens: Tensor | None = None
+        """The ids of the tokens whose logits enter the loss, or None for the whole vocabulary."""
 
     def training_row(self, example: Example) -> Example:
         """Return the token sequence to train on: the example, plus its label in a classification task."""
@@ -99,23 +77,19 @@ class NextTokenObjective:
         return logits_NV.float()
 
 
-class ClassificationObjective:
+class ClassificationObjective(NextTokenObjective):
     """Cross-entropy over single-token labels, predicted at the last position of the prompt.
 
     Args:
         label_ids_S: The token id of each label.
     """
 
+    scored_tokens: Tensor
+
     def __init__(self, label_ids_S: Sequence[int]) -> None:
+        # No label is appended to a row, since one forward pass scores all of them.
+        super().__init__(label_token_ids=())
         self.scored_tokens = torch.tensor(label_ids_S)
-
-    def training_row(self, example: Example) -> Example:
-        """Return the example, which holds only the prompt, unchanged as the sequence to train on."""
-        return example
-
-    def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the example as the only sequence to score, since one forward pass scores all labels."""
-        return [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
         """Return each row's last position, with its label index as the target."""
@@ -129,7 +103,7 @@ class ClassificationObjective:
         return logits_NV[:, self.scored_tokens.to(logits_NV.device)].double()
 
 
-def build_objective(encoder: Encoder) -> Objective:
+def build_objective(encoder: Encoder) -> NextTokenObjective:
     """Return `ClassificationObjective` if all labels are single tokens, else `NextTokenObjective`."""
     if encoder.label_token_ids and all(len(completion) == 1 for completion in encoder.label_token_ids):
         return ClassificationObjective([completion[0] for completion in encoder.label_token_ids])

@@ -1,11 +1,10 @@
-"""Whether a task fits its base model, and what a training step costs."""
+"""The memory and the time of a causal language model's training step."""
 
 from pathlib import Path
 
 from contracts.task import TaskSpec
 from contracts.task.data import require_language_data
-from tier_local.errors import InvalidInputError
-from tier_local.models.model_size import build_empty_model, count_parameters, get_context_length
+from tier_local.models.model_size import build_empty_model, count_parameters
 
 _BLOCK_WIDTHS = 40
 """Activation memory per block and token, in multiples of the hidden size (measured on SmolLM2-135M).
@@ -51,20 +50,3 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     idle = sum(each.numel() for each in experts) - active
     operations = 6 * (parameters - idle) * training.batch_size * max_tokens
     return memory_bytes, operations / _CORE_OPERATIONS_PER_S
-
-
-def require_fits_context(spec: TaskSpec, folder: Path) -> None:
-    """Check that the task's `max_tokens`, plus virtual tokens, fits the model's context length.
-
-    Beyond it, models with learned position embeddings fail, and others degrade.
-
-    Raises:
-        InvalidInputError: The task allows longer sequences than the model in `folder`.
-    """
-    context_length = get_context_length(folder)
-    longest = require_language_data(spec.data).max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
-    if context_length is not None and longest > context_length:
-        raise InvalidInputError(
-            f"data/max_tokens: the task allows {longest} tokens, but the base model's context length is "
-            f"{context_length}; lower max_tokens"
-        )

@@ -156,9 +156,8 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
         data, lengths, used = _sample_lengths(stats, "plain", tokenizer, layouts)
     tokens, prompt_lengths = np.array(lengths).T
     needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
-    max_tokens = min(
-        _round_up_tokens(np.percentile(needed, 99)), get_context_length(model) or UNLIMITED_TOKENS
-    )
+    rounded = math.ceil(np.percentile(needed, 99) / _TOKENS_STEP) * _TOKENS_STEP
+    max_tokens = min(rounded, get_context_length(model) or UNLIMITED_TOKENS)
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
     if (fitting := np.mean(tokens <= max_tokens)) < _MIN_COVERAGE:
         section["too_long"] = "cut"
@@ -187,7 +186,8 @@ def _sample_lengths(
     data = _build_data_spec(stats, template)
     inspector = RecordInspector(data, tokenizer)
     lengths, rejected, used = [], Counter[str](), Counter[int]()
-    for conversation in islice(_conversations(layouts), 0, None, stats.records // _SAMPLE_RECORDS + 1):
+    stride = stats.records // _SAMPLE_RECORDS + 1
+    for conversation in islice(_conversations(layouts, Counter()), 0, None, stride):
         try:
             tokens, prompt_length, token_ids = inspector.tokenize(conversation.to_json_line(data))
             lengths.append((tokens, prompt_length))
@@ -200,7 +200,7 @@ def _sample_lengths(
 
 
 def _conversations(
-    layouts: Mapping[RowFile, ConversationLayout], rejected: Counter[str] | None = None
+    layouts: Mapping[RowFile, ConversationLayout], rejected: Counter[str]
 ) -> Iterator[Conversation]:
     """Yield the rows that can be parsed, and count the others by reason in `rejected`."""
     for file, layout in layouts.items():
@@ -210,8 +210,7 @@ def _conversations(
                 # Reject text that cannot be encoded; it could not be written to the draft either.
                 conversation.to_json_line(_ANY_CHAT)
             except InvalidRecordError as error:
-                if rejected is not None:
-                    rejected[str(error)] += 1
+                rejected[str(error)] += 1
                 continue
             yield conversation
 
@@ -230,10 +229,6 @@ def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None
     )
     covered = sum(names[name] for name in common)
     return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
-
-
-def _round_up_tokens(tokens: float) -> int:
-    return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
 
 
 def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> LanguageData:
