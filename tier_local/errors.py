@@ -3,6 +3,8 @@
 import re
 import time
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
@@ -107,6 +109,20 @@ def is_out_of_memory(error: Exception) -> bool:
         or type(error).__name__ == "OutOfMemoryError"
         or (isinstance(error, RuntimeError) and _CPU_OUT_OF_MEMORY.search(str(error)) is not None)
     )
+
+
+@contextmanager
+def as_invalid_input(*error_types: type[Exception]) -> Iterator[None]:
+    """Convert these errors in the block to an `InvalidInputError` with the same message."""
+    try:
+        yield
+    except error_types as error:
+        raise InvalidInputError(str(error)) from error
+
+
+def summarize_error(error: BaseException) -> str:
+    """Return the first line of a library's error message, or the error's type if it has none."""
+    return next(iter(str(error).strip().splitlines()), type(error).__name__)
 
 
 def redact_error(what: str, error: Exception) -> JobFailedError:

@@ -11,11 +11,10 @@ from torch import nn
 
 from contracts.task.adapter import Adapter, Lora
 from contracts.task.tags import get_tags
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.kinds.base import ExportOptions
 from tier_local.models.auto_class import is_encoder, load_config
-from tier_local.models.language_model import disable_dropout
-from tier_local.models.mapped_weights import exempt_from_memory_limit
+from tier_local.models.language_model import disable_dropout, load_checkpoint
 from tier_local.training.adapters import AttachedAdapter, lora
 from tier_local.training.adapters.module_weights import ModuleWeights
 
@@ -40,24 +39,12 @@ def load_encoder(folder: Path, auto_class: str, labels: Sequence[str] = ()) -> n
     # Transformers would warn about the new head.
     verbosity = transformers.logging.get_verbosity()
     transformers.logging.set_verbosity_error()
-    transformers.logging.disable_progress_bar()
     model: nn.Module
     try:
-        with exempt_from_memory_limit(folder):
-            model, info = getattr(transformers, auto_class).from_pretrained(
-                folder,
-                config=config,
-                dtype="float32",
-                local_files_only=True,
-                trust_remote_code=False,
-                use_safetensors=True,
-                ignore_mismatched_sizes=True,
-                output_loading_info=True,
-            )
+        model, info = load_checkpoint(folder, auto_class, config=config, dtype="float32")
     except (ImportError, SafetensorError, ValueError) as error:
-        reason = str(error).strip().partition("\n")[0]
         raise InvalidInputError(
-            f"{auto_class} cannot load this {config.model_type} model: {reason}"
+            f"{auto_class} cannot load this {config.model_type} model: {summarize_error(error)}"
         ) from error
     finally:
         transformers.logging.set_verbosity(verbosity)

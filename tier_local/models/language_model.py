@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
     from transformers import PretrainedConfig, PreTrainedModel
 
+ARCHITECTURE_ERRORS = (RuntimeError, ValueError, TypeError, AttributeError, LookupError)
+"""What a model may raise when it is called in a way that its architecture does not support."""
 _DTYPE = {
     "float32": torch.float32,
     "bfloat16": torch.bfloat16,
@@ -141,25 +143,29 @@ def disable_dropout(config: PretrainedConfig) -> None:
             setattr(config, name, 0.0)
 
 
-def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
-    import transformers
-    from transformers.utils.logging import disable_progress_bar
+def load_checkpoint(folder: Path, auto_class: str, **options: Any) -> Any:
+    """Call a Transformers auto class's `from_pretrained`, without the network, pickles or remote code.
 
-    # Keep progress bars out of stderr.
-    disable_progress_bar()
-    config = load_config(folder)
-    model: PreTrainedModel
+    Returns:
+        The model, and the loading info. The caller must check its `missing_keys` and `mismatched_keys`.
+    """
+    import transformers
+
+    transformers.logging.disable_progress_bar()
     with exempt_from_memory_limit(folder):
-        model, loading_info = getattr(transformers, resolve_auto_class(config)).from_pretrained(
+        return getattr(transformers, auto_class).from_pretrained(
             folder,
             local_files_only=True,
             trust_remote_code=False,
             use_safetensors=True,
             output_loading_info=True,
-            # Mismatches are reported below, with a shorter message.
             ignore_mismatched_sizes=True,
             **options,
         )
+
+
+def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
+    model, loading_info = load_checkpoint(folder, resolve_auto_class(load_config(folder)), **options)
     if loading_info["missing_keys"]:
         raise JobFailedError(
             f"the base model in {folder} lacks the tensor {min(loading_info['missing_keys'])}"

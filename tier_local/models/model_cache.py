@@ -26,7 +26,7 @@ from contracts.task.base_model import (
     Source,
     parse_source,
 )
-from tier_local.errors import InvalidInputError, ModelNotFoundError
+from tier_local.errors import InvalidInputError, ModelNotFoundError, as_invalid_input
 from tier_local.models.model_files import compute_model_digest
 from tier_local.models.model_sources import fetch, require_usable, resolve_latest_revision
 
@@ -136,10 +136,8 @@ def resolve_source(text: str, cache: Path) -> Source:
     path = Path(text)
     if not path.is_dir():
         return parse_model_name(text, cache)
-    try:
+    with as_invalid_input(UnsafePathError):
         require_root_only(path, may_be_new=False, recursive=True)
-    except UnsafePathError as error:
-        raise InvalidInputError(str(error)) from error
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.resolve().name).strip("-._") or "model"
     source = FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])
     add(source, cache, path)
@@ -171,10 +169,8 @@ def parse_model_name(text: str, cache: Path) -> Source:
     if ":" not in name and "@" not in name:
         cached = [source for source in read_known_sources(cache) if source.startswith(f"hub:{name}@")]
         return parse_source(cached[-1]) if cached else resolve_latest_revision(name)
-    try:
+    with as_invalid_input(ValueError):
         return parse_source(text)
-    except ValueError as error:
-        raise InvalidInputError(str(error)) from error
 
 
 def read_known_sources(cache: Path) -> dict[str, str]:

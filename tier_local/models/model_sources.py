@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from contracts.task.base_model import FolderSource, HubSource, PackageSource, Source
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.models.auto_class import is_encoder, load_config, resolve_auto_class
 from tier_local.models.model_files import (
     CONFIG_FILE,
@@ -123,7 +123,7 @@ def _download_file(name: str, file: str, **options: Any) -> Path | None:
         elif isinstance(found, RepositoryNotFoundError):
             reason = "no such model; if it is private, sign in: hf auth login"
         else:
-            reason = next(iter(str(found or error).splitlines()), type(error).__name__)
+            reason = summarize_error(found or error)
         raise InvalidInputError(f"cannot download {name} from the Hugging Face Hub: {reason}") from error
 
 
@@ -186,7 +186,7 @@ def _require_known_architecture(folder: Path) -> None:
     except (ValueError, OSError, KeyError) as error:
         raise InvalidInputError(
             "this version of Transformers does not support the model's architecture, and remote code is "
-            f"never run: {str(error).strip().splitlines()[0]}"
+            f"never run: {summarize_error(error)}"
         ) from error
     if not is_encoder(config):
         resolve_auto_class(config)

@@ -16,15 +16,16 @@ import torch
 from jinja2 import TemplateError
 from safetensors import SafetensorError
 
-from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.errors import InnerRoundError, InvalidInputError, summarize_error
 from tier_local.models.blocks import get_blocks
-from tier_local.models.language_model import LanguageModel, load_model_as_stored
+from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, load_model_as_stored
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 
 if TYPE_CHECKING:
     from torch import Tensor
     from transformers import PreTrainedModel, PreTrainedTokenizerFast
 
+_LOAD_ERRORS = (*ARCHITECTURE_ERRORS, ImportError, OSError, SafetensorError)
 _TEXT = "Does tea help against a cold?"
 _RELATIVE_TOLERANCE = 0.05
 """Allowed relative error of the logits, enough for rounding in 16 bits."""
@@ -48,15 +49,8 @@ def validate_model(folder: Path) -> None:
         _require_separable_head(model, language_model, tokens_1T)
     except InnerRoundError as error:
         raise InvalidInputError(str(error)) from error
-    except (RuntimeError, ValueError, TypeError, AttributeError, LookupError, ImportError, OSError) as error:
-        raise _load_error(error) from error
-    except SafetensorError as error:
-        raise _load_error(error) from error
-
-
-def _load_error(error: Exception) -> InvalidInputError:
-    reason = next(iter(str(error).strip().splitlines()), type(error).__name__)
-    return InvalidInputError(f"transformers cannot use the model: {reason}")
+    except _LOAD_ERRORS as error:
+        raise InvalidInputError(f"transformers cannot use the model: {summarize_error(error)}") from error
 
 
 def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTokenizerFast) -> None:
@@ -80,13 +74,10 @@ def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTo
 def _require_causal(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
     """Check that the gradient of earlier positions with respect to the last token is exactly zero."""
     seen: list[Tensor] = []
-    hook = model.get_input_embeddings().register_forward_hook(
+    with model.get_input_embeddings().register_forward_hook(
         lambda _embeddings, _tokens, output: seen.append(output.requires_grad_())
-    )
-    try:
+    ):
         hidden_1TH = language_model.hidden_states(tokens_1T)
-    finally:
-        hook.remove()
     if not hidden_1TH.isfinite().all():
         raise InvalidInputError("the model's weights are broken: its output contains NaN or infinity")
     # Weighted, because the plain sum of a normalized state is constant.

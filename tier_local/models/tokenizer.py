@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.models.model_files import PROCESSOR_TEMPLATE_FILE
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
         if tokenizer.chat_template is None:
             _load_processor_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
     except Exception as error:  # `tokenizers` raises plain Exception.
-        reason = next(iter(str(error).splitlines()), type(error).__name__)
+        reason = summarize_error(error)
         raise InvalidInputError(f"the base model's tokenizer cannot be read: {reason}") from error
     if not tokenizer.is_fast:
         raise InvalidInputError(

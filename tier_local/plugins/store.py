@@ -20,7 +20,7 @@ from contracts.errors import InvalidPluginError
 from contracts.task import TaskSpec
 from contracts.task.data import is_builtin_kind
 from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, as_invalid_input
 from tier_local.plugins.environment import Environment
 
 _WHEEL_FILE, _STAMP_FILE = "plugin.whl", "installed-for"
@@ -92,10 +92,8 @@ def read_wheel(file: Path) -> bytes:
 
 def parse_wheel(data: bytes) -> PluginWheel:
     """Validate a plugin's wheel. Raises `InvalidInputError`."""
-    try:
+    with as_invalid_input(InvalidPluginError):
         return PluginWheel.parse(data)
-    except InvalidPluginError as error:
-        raise InvalidInputError(str(error)) from error
 
 
 def write_files(wheel: PluginWheel, folder: Path) -> None:
@@ -184,10 +182,8 @@ def find_plugin(spec: TaskSpec, cache: Path) -> Plugin | None:
     if spec.plugin is None:
         return None
     plugin = open_plugin(spec.plugin, cache)
-    try:
+    with as_invalid_input(InvalidPluginError):
         plugin.wheel.require(spec.data.kind, spec.training.trainer)
-    except InvalidPluginError as error:
-        raise InvalidInputError(str(error)) from error
     return plugin
 
 

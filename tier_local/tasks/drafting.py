@@ -15,7 +15,7 @@ from contracts.task.training import BUILTIN_TRAINER
 from tier_local.data.layout import Header
 from tier_local.data.row_files import RowFile
 from tier_local.data.tables import DataSource, PooledTable, open_tables
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, as_invalid_input
 from tier_local.files import DEFAULT_CACHE
 from tier_local.kinds.base import DraftRequest
 from tier_local.kinds.registry import DEFAULT_KIND, import_kind
@@ -106,7 +106,7 @@ def draft(
     if trainer != BUILTIN_TRAINER:
         # Each inner round starts the trainer's process anew, which takes seconds.
         settings["training"] |= {"trainer": trainer, "inner_rounds": 1}
-    try:
+    with as_invalid_input(ProtocolError):
         if installed:
             installed.wheel.require(kind or DEFAULT_KIND, trainer)
         suggested = kind_type.suggest(DraftRequest(settings, files, named, folder, freeze_a, warn))
@@ -122,8 +122,6 @@ def draft(
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
         return Task(Draft.parse(settings).shorten().settings, cache)
-    except ProtocolError as error:
-        raise InvalidInputError(str(error)) from error
 
 
 def draft_template(model: str, model_cache: Path) -> Task:

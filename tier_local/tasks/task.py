@@ -3,8 +3,8 @@
 import json
 import tempfile
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Self
@@ -23,7 +23,7 @@ from contracts.task.base_model import BaseModelSpec
 from contracts.task.defaults import Settings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
 from tier_local.data.tables import DataSource
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, as_invalid_input
 from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, read_user_text
 from tier_local.kinds import load_kind
 from tier_local.kinds.base import AnyKind
@@ -52,7 +52,7 @@ class Task:
     def __init__(self, settings: Settings, model_cache: str | Path = DEFAULT_CACHE) -> None:
         self.model_cache = Path(model_cache)
         self._kind: AnyKind | None = None
-        with _translate_errors():
+        with as_invalid_input(ProtocolError):
             self._draft = Draft.parse(settings)
             # Calibrating the noise takes seconds, so only `spec` does it.
             self._spec_without_noise = self._draft.to_spec()
@@ -95,7 +95,7 @@ class Task:
         """Return a copy with some settings changed. Tables are merged, and None removes a key."""
         if "public_texts" in changes:
             changes.setdefault("public_texts_digest", None)
-        with _translate_errors():
+        with as_invalid_input(ProtocolError):
             return type(self)(self._draft.update(changes).settings, self.model_cache)
 
     def expand(self) -> Self:
@@ -117,13 +117,13 @@ class Task:
     @cached_property
     def spec(self) -> TaskSpec:
         """The spec with all settings. Only `build` fills in the digests and the manifest."""
-        with _translate_errors():
+        with as_invalid_input(ProtocolError):
             return self._draft.add_noise(calibrate).to_spec()
 
     @property
     def terms(self) -> Terms:
         """The on-chain terms. Only `build` fills in their digests."""
-        with _translate_errors():
+        with as_invalid_input(ProtocolError):
             return self._draft.to_terms(
                 self.spec.model_copy(update={"initial_adapter_digest": self.spec.digest})
             )
@@ -169,7 +169,7 @@ class Task:
         kind = self.load_kind()
         make_output_folder(folder)
         tensors = kind.create_initial_adapter(draft)
-        with _translate_errors():
+        with as_invalid_input(ProtocolError, UnsafePathError):
             if texts:
                 tensors = kind.initialize_from_texts(draft, tensors, Path(texts))
             manifest = Manifest.from_tensors(tensors)
@@ -212,17 +212,9 @@ class Task:
 
 
 def _hash_texts(file: Path) -> str:
-    with _translate_errors():
+    with as_invalid_input(UnsafePathError):
         require_root_only(file)
     with suppress(OSError):
         if file.is_file():
             return file_digest(file)
     raise InvalidInputError(f"public_texts: {str(file)!r} is not a readable file")
-
-
-@contextmanager
-def _translate_errors() -> Iterator[None]:
-    try:
-        yield
-    except (ProtocolError, UnsafePathError) as error:
-        raise InvalidInputError(str(error)) from error

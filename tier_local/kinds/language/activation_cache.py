@@ -23,7 +23,7 @@ import torch
 from torch.nn.utils.rnn import pad_sequence
 
 from tier_local.kinds.language.encoding import Batch, Example, batches_by_length
-from tier_local.models.language_model import LanguageModel, patch_forward, run_until
+from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, patch_forward, run_until
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -94,7 +94,7 @@ class ActivationCache:
         ]
         try:
             split_BTH = self._run_upper(rows, self._run_lower(rows))
-        except (RuntimeError, TypeError, ValueError, AttributeError, LookupError):
+        except ARCHITECTURE_ERRORS:
             # This architecture passes more than hidden states between its blocks.
             return False
         return torch.equal(split_BTH, self._model.hidden_states(self._input_ids(rows)))

@@ -16,8 +16,8 @@ import torch
 
 from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
-from tier_local.errors import InvalidInputError, is_out_of_memory
-from tier_local.models.language_model import LanguageModel
+from tier_local.errors import InvalidInputError, is_out_of_memory, summarize_error
+from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel
 from tier_local.training.adapters import full, ia3, lora, virtual_tokens
 from tier_local.training.adapters.attached import AttachedAdapter
 
@@ -65,13 +65,12 @@ def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> 
     try:
         attached = _attach_and_initialize(spec, model, np.random.RandomState(seed))
         _check_backward_pass(attached, model)
-    except (RuntimeError, ValueError, TypeError, AttributeError, LookupError) as error:
+    except ARCHITECTURE_ERRORS as error:
         if is_out_of_memory(error):
             raise
-        reason = next(iter(str(error).strip().splitlines()), type(error).__name__)
         raise InvalidInputError(
             f"the method {spec.method} does not support {model.config.model_type} models; choose another "
-            f"method ({reason})"
+            f"method ({summarize_error(error)})"
         ) from error
     return attached.extract()
 
