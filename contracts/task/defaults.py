@@ -9,6 +9,7 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
+from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
 from contracts.task.tags import get_tags
@@ -116,14 +117,16 @@ def fit_inner_rounds(given: Settings, inner_rounds: int) -> int:
 
 def can_average_updates(given: Settings) -> bool:
     """Return whether a task can aggregate LoRA's weight updates instead of its factors (ADR 0043)."""
-    return (
-        get_setting(given, "data.kind") in LANGUAGE_KINDS
-        and get_setting(given, "adapter.method") in ("lora", "rslora")
-        and not get_setting(given, "adapter.freeze_a")
-        and not get_setting(given, "adapter.trainable_token_indices")
-        and get_setting(given, "outer_optimiser.name", "none") == "none"
-        and get_setting(given, "aggregation.rule") not in COORDINATE_WISE_RULES
-    )
+    features = {
+        Feature.UPDATE_SPACE: True,
+        Feature.OTHER_MODEL: get_setting(given, "data.kind") not in LANGUAGE_KINDS,
+        Feature.NO_LORA_PRODUCT: get_setting(given, "adapter.method") not in ("lora", "rslora"),
+        Feature.FREEZE_A: bool(get_setting(given, "adapter.freeze_a")),
+        Feature.TRAINED_TOKENS: bool(get_setting(given, "adapter.trainable_token_indices")),
+        Feature.OUTER_OPTIMISER: get_setting(given, "outer_optimiser.name", "none") != "none",
+        Feature.COORDINATE_WISE: get_setting(given, "aggregation.rule") in COORDINATE_WISE_RULES,
+    }
+    return find_conflict(features) is None
 
 
 def _recommend_for_language_model(given: Settings, records: int) -> Settings:

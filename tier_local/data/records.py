@@ -13,7 +13,7 @@ import json
 import re
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -325,7 +325,10 @@ def _read(
     records = {}
     try:
         with path.open("rb") as lines:
-            for number, line in _non_empty_lines(lines):
+            for number, line in enumerate(lines, start=1):
+                line = line.removeprefix(codecs.BOM_UTF8) if number == 1 else line
+                if not line.strip():
+                    continue
                 try:
                     records[number] = read_line(line)
                 except InvalidRecordError as error:
@@ -371,10 +374,3 @@ def _parse_line(line_type: type[_Line], line: bytes) -> _Line:
         # Pydantic's message for invalid JSON quotes the line, so it is replaced.
         reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]
         raise InvalidRecordError("/".join(fields) or "the line", reason) from None
-
-
-def _non_empty_lines(lines: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
-    for number, line in enumerate(lines, start=1):
-        text = line.removeprefix(codecs.BOM_UTF8) if number == 1 else line
-        if text.strip():
-            yield number, text

@@ -35,8 +35,8 @@ class Split:
     """
 
     is_held_out: NDArray[np.bool_]
-    kept_in_training: int
-    possible_leaks: int
+    kept_in_training: int = 0
+    possible_leaks: int = 0
     shared_between_patients: int = 0
 
 
@@ -59,11 +59,7 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
     is_kept_N = (hash_N < _HELD_OUT_FRACTION) & (highest[group_N] >= _HELD_OUT_FRACTION)
     is_held_out_N = _hold_out_groups(highest, group_N, strata_N)
     with_prefix_N = group_including_prefix(texts)
-    leaks = (
-        0
-        if with_prefix_N is None
-        else int(np.isin(with_prefix_N[is_held_out_N], with_prefix_N[~is_held_out_N]).sum())
-    )
+    leaks = 0 if with_prefix_N is None else _count_shared(with_prefix_N, is_held_out_N)
     return Split(
         is_held_out_N, kept_in_training=int((is_kept_N & ~is_held_out_N).sum()), possible_leaks=leaks
     )
@@ -82,14 +78,13 @@ def split_patients(patients: Sequence[str], texts: Sequence[str], strata_N: NDAr
     hashes, group_N = np.unique([_hash_to_unit_interval(each) for each in patients], return_inverse=True)
     is_held_out_N = _hold_out_groups(hashes, group_N, strata_N)
     cluster_N = group_near_duplicates([" ".join(text.casefold().split()) for text in texts])
-    shared = int(np.isin(cluster_N[is_held_out_N], cluster_N[~is_held_out_N]).sum())
-    return Split(is_held_out_N, kept_in_training=0, possible_leaks=0, shared_between_patients=shared)
+    return Split(is_held_out_N, shared_between_patients=_count_shared(cluster_N, is_held_out_N))
 
 
 def split_independently(units: Sequence[str]) -> Split:
     """Hold out about 10% by each record's patient or text alone, so that no patient can move another."""
     hashes_N = np.array([_hash_to_unit_interval(each) for each in units])
-    return Split(hashes_N < _HELD_OUT_FRACTION, kept_in_training=0, possible_leaks=0)
+    return Split(hashes_N < _HELD_OUT_FRACTION)
 
 
 def _hold_out_groups(
@@ -104,6 +99,11 @@ def _hold_out_groups(
         elif len(members) > 1 and is_held_out[members].all():
             is_held_out[members[hashes[members].argmax()]] = False
     return is_held_out[group_N]
+
+
+def _count_shared(cluster_N: NDArray[np.int64], is_held_out_N: NDArray[np.bool_]) -> int:
+    """Count the held-out records whose cluster also has a training record."""
+    return int(np.isin(cluster_N[is_held_out_N], cluster_N[~is_held_out_N]).sum())
 
 
 def _hash_to_unit_interval(text: str) -> float:
