@@ -7,23 +7,18 @@ loss.
 Shapes: T sequence length, H hidden size, V vocabulary size.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import torch
 from jinja2 import TemplateError
 from safetensors import SafetensorError
+from torch import Tensor
+from transformers import PreTrainedModel, PreTrainedTokenizerFast
 
 from tier_local.errors import InnerRoundError, InvalidInputError, summarize_error
 from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, load_model_as_stored
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
-
-if TYPE_CHECKING:
-    from torch import Tensor
-    from transformers import PreTrainedModel, PreTrainedTokenizerFast
 
 _LOAD_ERRORS = (*ARCHITECTURE_ERRORS, ImportError, OSError, SafetensorError)
 _TEXT = "Does tea help against a cold?"

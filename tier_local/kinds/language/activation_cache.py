@@ -11,22 +11,17 @@ warm, cold or partly evicted.
 Shapes: B batch size, T sequence length, H hidden size.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
+from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
 from tier_local.kinds.language.encoding import Batch, Example, batches_by_length
 from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, patch_forward, run_until
-
-if TYPE_CHECKING:
-    from torch import Tensor, nn
 
 MAX_BYTES = 512 << 20
 _GROUP_TOKENS = 768

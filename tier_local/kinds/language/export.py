@@ -6,12 +6,12 @@ them, the model would not stop generating in other tools.
 Some vision-language models load with other classes than those named here; the model card shows which.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from transformers import GenerationConfig, PreTrainedTokenizerFast
 
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
@@ -36,9 +36,6 @@ from tier_local.models.language_model import load_model_as_stored, load_model_fo
 from tier_local.models.model_files import copy_licences
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import attach
-
-if TYPE_CHECKING:
-    from transformers import GenerationConfig, PreTrainedTokenizerFast
 
 _PROBE = "x"
 

@@ -5,20 +5,16 @@ Prompts are padded on the left, so that all completions start at the same positi
 Shapes: B batch size, T length of the longest prompt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch.nn.utils.rnn import pad_sequence
+from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
 
 from tier_local.kinds.language.encoding import PAD, Encoder
-
-if TYPE_CHECKING:
-    from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
 
 _BATCH_TOKENS = 16_384
 """Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
@@ -46,8 +42,6 @@ def get_stop_token_ids(
 
 def build_greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
     """Build a `GenerationConfig` for greedy decoding that overrides the model's own sampling settings."""
-    from transformers import GenerationConfig
-
     return GenerationConfig(
         max_new_tokens=max_new_tokens,
         do_sample=False,
@@ -63,7 +57,6 @@ def build_greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> G
 
 def build_streamer(tokenizer: PreTrainedTokenizerFast, on_text: Callable[[str], None]) -> TextStreamer:
     """Build a streamer that passes a completion's text to `on_text` in chunks."""
-    from transformers import TextStreamer
 
     class CallbackStreamer(TextStreamer):  # type: ignore[misc]
         def on_finalized_text(self, text: str, stream_end: bool = False) -> None:

@@ -7,22 +7,15 @@ prompt followed by that label) by its summed log-probability.
 Shapes: B batch size, T sequence length, N target positions, V vocabulary size, S labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from torch import Tensor
 
-from tier_local.kinds.language.encoding import Example
-
-if TYPE_CHECKING:
-    from torch import Tensor
-
-    from tier_local.kinds.language.encoding import Batch, Encoder
+from tier_local.kinds.language.encoding import Batch, Encoder, Example
 
 
 @dataclass(frozen=True, eq=False)

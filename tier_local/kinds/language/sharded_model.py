@@ -1,15 +1,14 @@
 """A causal language model whose frozen blocks are sharded over the ranks of a site (FSDP)."""
 
-from __future__ import annotations
-
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch import distributed
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
+from transformers import PreTrainedModel
 
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.language.encoding import Example
@@ -18,9 +17,6 @@ from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import get_decoder
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.task_model import ShardedModel
-
-if TYPE_CHECKING:
-    from transformers import PreTrainedModel
 
 
 class ShardedCausalLmModel(CausalLmModel, ShardedModel[Example]):

@@ -4,17 +4,16 @@ From the data they contain only a shared system prompt and the names of labels a
 several records share: a value that occurs once could be a patient's name.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import numpy as np
+from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
 from contracts.task.defaults import Settings, merge_settings
@@ -35,9 +34,6 @@ from tier_local.models.model_size import (
     select_preset,
 )
 from tier_local.models.tokenizer import load_tokenizer
-
-if TYPE_CHECKING:
-    from transformers import PreTrainedTokenizerFast
 
 _MIN_RECORDS = 3
 """Records that a label or stratum needs to appear in the draft."""

@@ -9,6 +9,7 @@ Shapes: V vocabulary size, H hidden size.
 from collections.abc import Collection
 from pathlib import Path
 
+import torch
 from safetensors import safe_open
 
 from tier_local.models.auto_class import load_config
@@ -19,8 +20,6 @@ _MIN_RELATIVE_DISTANCE = 0.1
 
 def find_untrained_tokens(folder: Path, candidates: Collection[int]) -> list[int]:
     """Return those of these token ids that look untrained in the model's embeddings or output head."""
-    import torch
-
     config, found = load_config(folder).get_text_config(), set()
     for file in folder.glob("*.safetensors") if candidates else ():
         with safe_open(file, framework="pt") as weights:

@@ -7,12 +7,9 @@ alone, so a p-tuning adapter holds more than PEFT saves.
 Shapes: B batch size, T sequence length, H hidden size.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import numpy as np
 import torch
+from transformers import PreTrainedModel
 
 from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
@@ -20,9 +17,6 @@ from tier_local.errors import InvalidInputError, is_out_of_memory, summarize_err
 from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel
 from tier_local.training.adapters import full, ia3, lora, virtual_tokens
 from tier_local.training.adapters.attached import AttachedAdapter
-
-if TYPE_CHECKING:
-    from transformers import PreTrainedModel
 
 __all__ = ["AttachedAdapter", "attach", "create_initial_adapter"]
 

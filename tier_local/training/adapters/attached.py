@@ -1,23 +1,19 @@
 """Adapters that are attached to a model: loading, extracting and disabling their weights."""
 
-from __future__ import annotations
-
 import warnings
 from abc import ABC, abstractmethod
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import torch
 from peft import get_peft_model, get_peft_model_state_dict
+from torch import Tensor, nn
+from transformers import PreTrainedModel
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task.peft_config import PEFT_PROMPT
 from tier_local.errors import InvalidInputError
-
-if TYPE_CHECKING:
-    from torch import Tensor, nn
-    from transformers import PreTrainedModel
 
 _ADAPTER_NAME = "default"
 _DORA_MAGNITUDE = ".lora_magnitude_vector."

@@ -7,21 +7,16 @@ Tied weights are stored once. To save memory, the base weights stay memory-mappe
 deltas are written to a temporary file one tensor at a time.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
+from transformers import PreTrainedModel
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from tier_local.files import mmap_chunks
 from tier_local.models.language_model import load_model_as_stored
 from tier_local.training.adapters.attached import AttachedAdapter
-
-if TYPE_CHECKING:
-    from transformers import PreTrainedModel
 
 
 class FullWeights(AttachedAdapter):

@@ -1,17 +1,14 @@
 """IA³ (arXiv:2205.05638): learned vectors that scale keys, values and feed-forward activations."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from peft import IA3Config, TaskType
+from peft.tuners.ia3 import IA3Layer
+from torch import Tensor, nn
+from transformers import PreTrainedModel
 
 from contracts.task.adapter import Ia3
 from tier_local.errors import InvalidInputError
 from tier_local.models.blocks import find_linear_layers, matches_module_name, resolve_block_indices
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-
-if TYPE_CHECKING:
-    from torch import Tensor, nn
-    from transformers import PreTrainedModel
 
 _KEY_VALUE_MODULES = ("k_proj", "v_proj", "kv_b_proj", "qkv_proj", "Wqkv", "query_key_value", "c_attn")
 """Key and value projections across architectures. A fused QKV layer gets its queries scaled too."""
@@ -25,9 +22,6 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     Raises:
         InvalidInputError: A block index is out of range, or the architecture's layer names are unknown.
     """
-    from peft import IA3Config, TaskType
-    from peft.tuners.ia3 import IA3Layer
-
     selected = resolve_block_indices(model, spec.layers_to_transform)
     linear = find_linear_layers(model, selected)
     outputs = [name for name in linear if any(matches_module_name(name, end) for end in _KEY_VALUE_MODULES)]

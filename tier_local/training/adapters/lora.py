@@ -1,20 +1,18 @@
 """LoRA (arXiv:2106.09685) and its variants rsLoRA and DoRA."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
+import numpy as np
 import torch
+from peft import LoraConfig
+from peft.tuners.tuners_utils import _check_lora_target_modules_mamba
+from peft.utils.transformers_weight_conversion import convert_peft_config_for_transformers
+from transformers import PreTrainedModel
 
 from contracts.task.adapter import Lora
 from tier_local.errors import InvalidInputError
 from tier_local.models.blocks import find_linear_layers, matches_module_name, resolve_block_indices
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-
-if TYPE_CHECKING:
-    import numpy as np
-    from transformers import PreTrainedModel
 
 _LORA_A = ".lora_A.weight"
 
@@ -33,8 +31,6 @@ def attach(
     Raises:
         InvalidInputError: The model has no such blocks or modules.
     """
-    from peft import LoraConfig
-
     selected = resolve_block_indices(model, spec.layers_to_transform)
     config = LoraConfig(
         task_type=task_type,
@@ -85,10 +81,6 @@ def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
     PEFT treats some names as MoE experts and would adapt them in every block. It also rejects some Mamba
     layers, whose weights are read directly, bypassing the adapter.
     """
-    from peft import LoraConfig
-    from peft.tuners.tuners_utils import _check_lora_target_modules_mamba
-    from peft.utils.transformers_weight_conversion import convert_peft_config_for_transformers
-
     config = LoraConfig(target_modules=linear)
     convert_peft_config_for_transformers(config, model, None)
 
