@@ -10,7 +10,8 @@ import pytest
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
-from contracts.task.compatibility import CONFLICTS, Conflict, Feature, render_reference
+from contracts.task.compatibility import CONFLICTS, Conflict, Feature, find_conflict, render_reference
+from contracts.task.defaults import can_average_updates
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import document
 
@@ -94,6 +95,13 @@ def test_every_feature_of_a_task_is_allowed_alone() -> None:
     for feature in build_spec([]).features:
         needed = [Feature.OTHER_MODEL] if feature is Feature.NO_BASE_MODEL else []
         assert build_spec([feature, *needed]).features[feature]
+
+
+def test_drafts_average_updates_exactly_where_the_table_allows_it() -> None:
+    for feature in SETTINGS.keys() - {Feature.NO_BASE_MODEL}:
+        spec = build_spec([feature])
+        conflict = find_conflict(spec.features | {Feature.UPDATE_SPACE: True})
+        assert can_average_updates(json.loads(spec.canonical_bytes())) == (conflict is None), feature
 
 
 def test_reference_page_is_current() -> None:
