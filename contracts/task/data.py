@@ -2,7 +2,7 @@
 
 import json
 from abc import abstractmethod
-from typing import Annotated, ClassVar, Literal, Self
+from typing import Annotated, ClassVar, Literal, Self, get_args
 
 import rfc8785
 from pydantic import (
@@ -240,6 +240,12 @@ Data = Annotated[
     | Annotated[ModuleData, Tag("module")],
     Discriminator(_get_tag),
 ]
+
+
+def get_data_keys(kind: str) -> set[str]:
+    """Return the keys that the data section of this kind of task can have."""
+    sections = {get_args(each.model_fields["kind"].annotation)[0]: each for each in get_args(LanguageData)}
+    return set(sections.get(kind, ModuleData).model_fields)
 
 
 def is_builtin_kind(name: str) -> bool:

@@ -15,7 +15,7 @@ from contracts.task.tags import get_tags
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import get_action_path
-from orchestrator.governance.drafts.rules import InvalidDraftError, parse_draft_form
+from orchestrator.governance.drafts.rules import InvalidDraftError, list_unused_fields, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 
@@ -43,11 +43,6 @@ STEPS = {
 }
 """The wizard's steps in order, each with the `TaskDraft` fields that it edits."""
 _NAMES = list(STEPS)
-_LANGUAGE_FIELDS = {"system", "max_tokens", "too_long", "example_text", "example_completion"}
-_KIND_FIELDS = {
-    "chat": _LANGUAGE_FIELDS | {"strata"},
-    "choices": _LANGUAGE_FIELDS | {"prompt", "labels", "label_words"},
-}
 _VALUES = TypeAdapter(dict[str, Any])
 _DECIMALS = ("epochs", "learning_rate", "min_improvement")
 """These fields also accept a decimal comma."""
@@ -150,9 +145,7 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
 
 def _preview(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | None, DraftPreview]:
     # Fields of the other task type stay in the form, in case the user switches back, but are not validated.
-    unused = (
-        set[str]().union(*_KIND_FIELDS.values()).difference(_KIND_FIELDS.get(str(values.get("kind")), ()))
-    )
+    unused = list_unused_fields(str(values.get("kind")))
     try:
         draft = parse_draft_form({name: value for name, value in values.items() if name not in unused})
     except InvalidDraftError as error:

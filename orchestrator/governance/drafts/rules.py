@@ -29,12 +29,14 @@ from contracts.protocol.terms import (
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import get_strata, is_builtin_kind
+from contracts.task.data import get_data_keys, get_strata, is_builtin_kind
 from contracts.task.defaults import can_average_updates, fit_inner_rounds, limit_learning_rate, merge_settings
 from contracts.task.draft import Draft
+from contracts.task.tags import get_tags
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
+_EXAMPLE_FIELDS = {"example_text", "example_completion"}
 _INHERITED_DATA_KEYS = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
 _TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "gradient_averaging", "batch_size", "learning_rate"}
 _TERMS_FIELDS = (DEFAULT_TERMS.keys() & _FIELDS) | {"tolerance"}
@@ -87,6 +89,13 @@ def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
         return TaskDraft.model_validate(given, strict=False)
     except ValidationError as error:
         raise _first(_invalid(str(each["loc"][0]), each) for each in error.errors()) from error
+
+
+def list_unused_fields(kind: str) -> set[str]:
+    """Return the fields of a draft that do not apply to this kind of task."""
+    if get_tags(kind).generates_text:
+        return _DATA_FIELDS - get_data_keys(kind)
+    return (_DATA_FIELDS - {"kind"}) | _EXAMPLE_FIELDS
 
 
 def describe_template(template: TaskSpec) -> TaskTemplateResponse:
@@ -247,7 +256,7 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
         limits = given | {"min_inner_steps": template.training.min_inner_steps}
         training["inner_rounds"] = fit_inner_rounds({"training": limits}, training["inner_rounds"])
     training |= {"learning_rate": limit_learning_rate(settings, training["learning_rate"])} | given
-    if example := _given(form, {"example_text", "example_completion"}):
+    if example := _given(form, _EXAMPLE_FIELDS):
         settings["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
     if form.rule not in (None, template.aggregation.rule):
         settings["aggregation"] = {"rule": form.rule, **({"trim": 1} if form.rule == "trimmed_mean" else {})}

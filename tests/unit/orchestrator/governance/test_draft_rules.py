@@ -14,6 +14,7 @@ from orchestrator.governance.drafts.rules import (
     build_draft,
     build_spec,
     build_terms,
+    list_unused_fields,
     parse_draft_form,
     resolve_requested_nodes,
 )
@@ -212,3 +213,10 @@ def test_draft_enables_gradient_averaging_only_with_one_inner_round() -> None:
     with pytest.raises(InvalidDraftError) as caught:
         build_task(make_draft(gradient_averaging=True, inner_rounds="2"))
     assert caught.value.problem.field == "gradient_averaging"
+
+
+def test_unused_fields_follow_the_data_section_of_the_kind() -> None:
+    assert list_unused_fields("chat") == {"prompt", "labels", "label_words"}
+    assert list_unused_fields("choices") == {"strata"}
+    assert list_unused_fields("template") >= {"labels", "strata", "max_tokens", "example_text"}
+    assert "kind" not in list_unused_fields("template")
