@@ -21,7 +21,7 @@ def get_request_translator(request: Request) -> Translator:
 
 
 def render(request: Request, template: str, status: int = 200, /, **values: object) -> HTMLResponse:
-    """Render a template in the request's language. Templates get the `Translator` as `t`.
+    """Render a template in the request's language, with the `Translator` as `t` and `ui.html` as `ui`.
 
     Args:
         request: The request, available to the template as `request`.
@@ -53,4 +53,5 @@ def _environment(language: Language) -> Environment:
         BROKEN_SCORE=BROKEN_SCORE,
         UNAVAILABLE_SCORE=UNAVAILABLE_SCORE,
     )
+    environment.globals["ui"] = environment.get_template("ui.html").module
     return environment
