@@ -23,6 +23,9 @@ from collegium.web.errors import (
     UnavailableError,
     UnprocessableError,
 )
+from contracts.api.council import GovernanceActionResponse
+from contracts.api.enrolment import EnrolmentDecisionResponse
+from contracts.api.nodes import NodeResponse
 from contracts.errors import ProtocolError
 from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
@@ -34,6 +37,8 @@ from orchestrator.web.services import Services, ServicesDep
 
 Model = TypeVar("Model", bound=BaseModel)
 Route = TypeVar("Route", bound=Callable[..., Any])
+Outcome = Response | str | GovernanceActionResponse | EnrolmentDecisionResponse
+"""Where a form leads: a response, a path, or the governance action that it drafted."""
 
 
 @dataclass(frozen=True)
@@ -70,10 +75,10 @@ class PageContext:
         """
         return render(self.request, template, status, ctx=self, **{"problem": None, **values})
 
-    def get_int(self, field: str) -> int | None:
-        """Return a form field as a non-negative integer, or None if it is missing or not one."""
-        text = self.form.get(field, "")
-        return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else None
+    def list_members(self) -> list[NodeResponse]:
+        """Return the admitted networks, sorted by name."""
+        with self.read_consortium() as consortium:
+            return [each for each in consortium.nodes.values() if each.admitted]
 
     def parse_form(self, model: type[Model], **values: object) -> Model:
         """Validate the form against a pydantic model, ignoring empty and unknown fields.
@@ -90,9 +95,7 @@ class PageContext:
             {name: text for name, text in sent.items() if text} | values, strict=False
         )
 
-    def handle_form(
-        self, template: str, perform: Callable[[], Response | str], /, **values: object
-    ) -> Response:
+    def handle_form(self, template: str, perform: Callable[[], Outcome], /, **values: object) -> Response:
         """Render a form on GET, and process it on POST.
 
         If the submission fails with an expected error, the form is rendered again with the error and
@@ -100,7 +103,7 @@ class PageContext:
 
         Args:
             template: The form's template.
-            perform: Processes the submission, and returns a response or a path to redirect to.
+            perform: Processes the submission, and returns where it leads.
             **values: Template variables.
         """
         if self.request.method != "POST":
@@ -119,6 +122,8 @@ class PageContext:
             set_refusal_reason(problem.code)
             status = error.status if isinstance(error, ApiError) else 422
             return self.render(template, status, **values, problem=problem)
+        if not isinstance(done, Response | str):
+            done = "/networks" if done.action is None else f"/council/{done.action}"
         return RedirectResponse(done, 303) if isinstance(done, str) else done
 
     def confirm(self, kind: str, back: str, perform: Callable[[], object], /, **values: object) -> Response:
@@ -127,12 +132,12 @@ class PageContext:
         Args:
             kind: Selects the messages `confirm-KIND`, `summary-confirm-KIND` and `confirm-KIND-submit`.
             back: Path to return to, after cancelling or by default after the action.
-            perform: Runs the action. A response, or a path to redirect to, that it returns replaces `back`.
+            perform: Runs the action. An `Outcome` that it returns replaces `back`.
             **values: Variables of those messages.
         """
 
-        def run() -> Response | str:
-            return done if isinstance(done := perform(), Response | str) else back
+        def run() -> Outcome:
+            return done if isinstance(done := perform(), Outcome) else back
 
         return self.handle_form("confirm", run, kind=kind, back=back, values=values)
 

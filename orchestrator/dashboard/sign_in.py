@@ -21,7 +21,6 @@ from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access import permissions
-from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesDep, get_services
 
 if TYPE_CHECKING:
@@ -70,9 +69,12 @@ def sign_in_by_link(request: Request, services: ServicesDep) -> Response:
 def sign_in(request: Request, services: ServicesDep) -> Response:
     """Open a session for the API token in the form."""
     try:
-        secret = services[SessionService].open(
-            _authenticate_token(services, request.state.form.get("token", "").strip())
-        )
+        holder = services.tokens.authenticate(request.state.form.get("token", "").strip())
+        if holder is None:
+            raise UnauthenticatedError("this API token is unknown or has expired")
+        set_audit_caller(holder.name, holder.role, holder.account)
+        permissions.require(holder, "open_dashboard")
+        secret = services[SessionService].open(holder)
     except (UnauthenticatedError, NotAllowedError) as error:
         return render_sign_in_page(request, error)
     return _with_cookie(RedirectResponse(get_return_path(request), 303), request, secret)
@@ -138,15 +140,6 @@ def render_signed_in_page(request: Request, secret: str) -> Response:
     """
     onward = render(request, "sign_in/redirect", url=get_return_path(request), message="signed-in")
     return _with_cookie(onward, request, secret)
-
-
-def _authenticate_token(services: Services, token: str) -> Principal:
-    holder = services.tokens.authenticate(token)
-    if holder is None:
-        raise UnauthenticatedError("this API token is unknown or has expired")
-    set_audit_caller(holder.name, holder.role, holder.account)
-    permissions.require(holder, "open_dashboard")
-    return holder
 
 
 def _with_cookie(response: Response, request: Request, secret: str) -> Response:

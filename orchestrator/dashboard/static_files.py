@@ -17,23 +17,11 @@ _IMMUTABLE = "public, max-age=31536000, immutable"
 router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=False)
 
 
-@router.get("/vendor/{name}")
-def read_vendor_file(name: str, request: Request) -> Response:
-    """Serve a third-party browser library."""
-    if name not in assets.VENDOR_FILES or not assets.vendor_path(name).is_file():
-        raise NotFoundError("static file not found")
-    return _file(assets.vendor_path(name), request)
-
-
-@router.get("/{name}")
+@router.get("/{name:path}")
 def read_static_file(name: str, request: Request) -> Response:
-    """Serve one of the dashboard's own stylesheets, scripts or images."""
-    if name not in _own_files():
+    """Serve one of the dashboard's stylesheets, scripts or images, or a third-party browser library."""
+    if (path := _list_files().get(name)) is None or not path.is_file():
         raise NotFoundError("static file not found")
-    return _file(assets.STATIC_FOLDER / name, request)
-
-
-def _file(path: Path, request: Request) -> Response:
     # URLs with a content hash can be cached indefinitely; others must be revalidated.
     headers = {
         "Cache-Control": _IMMUTABLE if "v" in request.query_params else "no-cache",
@@ -53,5 +41,6 @@ def _content(path: Path, is_compressed: bool) -> bytes:
 
 
 @cache
-def _own_files() -> frozenset[str]:
-    return frozenset(path.name for path in assets.STATIC_FOLDER.iterdir() if path.suffix in _MEDIA_TYPES)
+def _list_files() -> dict[str, Path]:
+    own = {path.name: path for path in assets.STATIC_FOLDER.iterdir() if path.suffix in _MEDIA_TYPES}
+    return own | {f"vendor/{name}": assets.vendor_path(name) for name in assets.VENDOR_FILES}

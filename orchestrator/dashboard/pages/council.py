@@ -7,7 +7,7 @@ from fastapi.responses import Response
 
 from collegium.web.errors import UnprocessableError
 from contracts.protocol.governance_actions import GovernanceActionFile
-from orchestrator.dashboard.context import PageContextDep, form_route
+from orchestrator.dashboard.context import Outcome, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
@@ -16,11 +16,6 @@ from orchestrator.reports.overview.alerts import build_signature_alerts
 router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=False)
 
 _ROWS = 25
-
-
-def get_action_path(digest: str | None) -> str:
-    """Return the path of a governance action's page, or of the network list if no action was needed."""
-    return "/networks" if digest is None else f"/council/{digest}"
 
 
 @router.get("", name="list_actions")
@@ -59,15 +54,13 @@ def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
 def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Add the signatures from an uploaded action file."""
 
-    def submit() -> str:
+    def submit() -> Outcome:
         file = GovernanceActionFile.parse(ctx.form.get("file", ""))
         if file.action.digest != digest:
             raise UnprocessableError("this file contains a different governance action", code="other_action")
-        return get_action_path(
-            ctx.services[GovernanceActionService].submit(file, is_admin=ctx.session.role == "admin").action
-        )
+        return ctx.services[GovernanceActionService].submit(file, is_admin=ctx.session.role == "admin")
 
-    return ctx.handle_form("council/submit", submit, back=get_action_path(digest))
+    return ctx.handle_form("council/submit", submit, back=f"/council/{digest}")
 
 
 @form_route(router, "/{digest}/discard", "discard_action")
@@ -78,4 +71,4 @@ def discard(digest: ActionInPath, ctx: PageContextDep) -> Response:
         ctx.services[GovernanceActionService].discard(digest)
         return "/council"
 
-    return ctx.confirm("discard", get_action_path(digest), perform)
+    return ctx.confirm("discard", f"/council/{digest}", perform)

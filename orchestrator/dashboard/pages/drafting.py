@@ -14,7 +14,6 @@ from contracts.protocol.deployment import Deployment
 from contracts.task.tags import get_tags
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import get_action_path
 from orchestrator.governance.drafts.rules import InvalidDraftError, list_unused_fields, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
@@ -46,6 +45,7 @@ _NAMES = list(STEPS)
 _VALUES = TypeAdapter(dict[str, Any])
 _DECIMALS = ("epochs", "learning_rate", "min_improvement")
 """These fields also accept a decimal comma."""
+_MALFORMED = "the submitted task draft is malformed; reload the page and start again"
 _LISTS = ("labels", "strata", "requested_nodes")
 
 
@@ -95,21 +95,20 @@ def draft_task(
         if is_blocked
         else min(max(index + {"next": 1, "back": -1}.get(go, 0), 0), len(STEPS) - 1)
     )
-    with ctx.read_consortium() as consortium:
-        variables = {
-            "steps": _NAMES,
-            "step": _NAMES[index],
-            "values": values,
-            "preview": preview,
-            "draft_problem": problem if is_blocked or index == len(STEPS) - 1 else None,
-            "task_templates": templates,
-            "statistics": {each.node: each for each in statistics},
-            "total": DatasetStatistics.total([each.statistics for each in statistics]),
-            "members": [each for each in consortium.nodes.values() if each.admitted],
-            "has_treasury": ctx.services[Deployment].treasury is not None,
-        }
+    variables = {
+        "steps": _NAMES,
+        "step": _NAMES[index],
+        "values": values,
+        "preview": preview,
+        "draft_problem": problem if is_blocked or index == len(STEPS) - 1 else None,
+        "task_templates": templates,
+        "statistics": {each.node: each for each in statistics},
+        "total": DatasetStatistics.total([each.statistics for each in statistics]),
+        "members": ctx.list_members(),
+        "has_treasury": ctx.services[Deployment].treasury is not None,
+    }
     if go == "create" and draft is not None and problem is None:
-        return ctx.handle_form("tasks/new", lambda: get_action_path(drafts.create(draft).action), **variables)
+        return ctx.handle_form("tasks/new", lambda: drafts.create(draft), **variables)
     return ctx.render("tasks/new", **variables)
 
 
@@ -118,12 +117,10 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
     try:
         values, fields = _VALUES.validate_json(ctx.form.get("draft", "")), STEPS[step]
     except (ValueError, KeyError) as error:
-        raise UnprocessableError(
-            "the submitted task draft is malformed; reload the page and start again"
-        ) from error
+        raise UnprocessableError(_MALFORMED) from error
     is_malformed = any(not isinstance(values.get(name) or [], list) for name in _LISTS)
     if is_malformed or values.keys() - TaskDraft.model_fields.keys():
-        raise UnprocessableError("the submitted task draft is malformed; reload the page and start again")
+        raise UnprocessableError(_MALFORMED)
     if step == "model" and values.get("task_template") != ctx.form.get("task_template"):
         # These were calibrated for the other template's loss.
         values |= {"tolerance": None, "min_improvement": None}

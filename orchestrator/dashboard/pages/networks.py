@@ -11,9 +11,8 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
+from orchestrator.dashboard.context import Outcome, PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import get_action_path
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -57,7 +56,7 @@ def invite(ctx: PageContextDep) -> Response:
     options = ctx.services[AppOptions]
 
     def make() -> Response:
-        request = ctx.parse_form(InviteRequest, group=ctx.get_int("group") or _next_free_group(ctx))
+        request = ctx.parse_form(InviteRequest, group=ctx.form.get("group") or _next_free_group(ctx))
         invite_file = Invite.without_secret(
             request.network, options.public_url, options.hub_ca, ctx.services[Deployment]
         )
@@ -68,9 +67,7 @@ def invite(ctx: PageContextDep) -> Response:
             "networks/invite_created", invite=created, text=invite_file.to_json_with_secret(created.secret)
         )
 
-    with ctx.read_consortium() as consortium:
-        members = [each for each in consortium.nodes.values() if each.admitted]
-    return ctx.handle_form("networks/invite", make, members=members)
+    return ctx.handle_form("networks/invite", make, members=ctx.list_members())
 
 
 @router.get("/networks/{node}", name="get_node")
@@ -110,12 +107,10 @@ def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
         enrolment = consortium.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
         name = consortium.name(node)
 
-    def draft() -> str:
+    def draft() -> Outcome:
         if enrolment is None:
-            return get_action_path(
-                ctx.services[GovernanceActionService].draft_action(Dismiss(node=node)).action
-            )
-        return get_action_path(ctx.services[EnrolmentService].end(enrolment).action)
+            return ctx.services[GovernanceActionService].draft_action(Dismiss(node=node))
+        return ctx.services[EnrolmentService].end(enrolment)
 
     return ctx.confirm("dismiss", f"/networks/{node}", draft, name=name)
 
@@ -140,7 +135,7 @@ def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     check_number = "".join(group.strip().ljust(5, "?")[:5] for group in ctx.form.getlist("group"))
     return ctx.handle_form(
         "networks/enrolment",
-        lambda: get_action_path(service.approve(enrolment, check_number).action),
+        lambda: service.approve(enrolment, check_number),
         enrolment=service.get(enrolment),
     )
 

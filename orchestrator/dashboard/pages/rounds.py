@@ -11,7 +11,6 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import get_action_path
 from orchestrator.dashboard.pages.tasks import load_spec_context
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
@@ -108,10 +107,8 @@ def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: 
 
 
 def _draft_action(ctx: PageContext, kind: str, call: VoidRound | Waive, **values: object) -> Response:
-    def draft() -> str:
-        return get_action_path(ctx.services[GovernanceActionService].draft_action(call).action)
-
-    return ctx.confirm(kind, _parent_path(ctx), draft, **values)
+    actions = ctx.services[GovernanceActionService]
+    return ctx.confirm(kind, _parent_path(ctx), lambda: actions.draft_action(call), **values)
 
 
 def _comment(

@@ -8,7 +8,6 @@ from fastapi.responses import JSONResponse, Response
 from sqlalchemy import func, select
 
 from contracts.api.identity import TokenSecretResponse, UserResponse
-from contracts.api.nodes import NodeResponse
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.sign_in import get_passkey_service
@@ -54,7 +53,7 @@ def create_user(ctx: PageContextDep) -> Response:
             ctx.services[UserService].add(ctx.session, ctx.parse_form(UserCreateRequest, **_role(ctx))),
         )
 
-    return ctx.handle_form("settings/new_user", add, members=_members(ctx))
+    return ctx.handle_form("settings/new_user", add, members=ctx.list_members())
 
 
 @form_route(router, _USERS + "/{user}/link", "create_user_link")
@@ -127,7 +126,7 @@ def create_token(ctx: PageContextDep) -> Response:
             ctx.services[TokenService].create(ctx.session, ctx.parse_form(TokenCreateRequest, **_role(ctx))),
         )
 
-    return ctx.handle_form("settings/new_token", make, members=_members(ctx))
+    return ctx.handle_form("settings/new_token", make, members=ctx.list_members())
 
 
 @form_route(router, _TOKENS + "/{token}/rotation", "rotate_token")
@@ -200,11 +199,6 @@ def _role(ctx: PageContext) -> dict[str, str | None]:
     """Split the form's role, written as in the `oidc_roles` setting: `auditor` or `operator:0x…`."""
     role, _, node = ctx.form.get("role", "").partition(":")
     return {"role": role, "node": node or None}
-
-
-def _members(ctx: PageContext) -> list[NodeResponse]:
-    with ctx.read_consortium() as consortium:
-        return [each for each in consortium.nodes.values() if each.admitted]
 
 
 def _link_page(ctx: PageContext, user: UserResponse) -> Response:

@@ -20,7 +20,6 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import get_action_path
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
@@ -85,7 +84,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
                 for each in states
             ],
             older=after + 1 if after else None,
-            curve=load_accuracy_curve(consortium, found),
+            curve=unit[EvaluationRepository].curves([found])[task],
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
             progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
             communication=load_communication(unit, task, 1, found.rounds_requested),
@@ -165,11 +164,6 @@ def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
 
 
-def load_accuracy_curve(consortium: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse]:
-    """Return a task's evaluations by round, limited to those on the same test set as the latest one."""
-    return consortium.unit[EvaluationRepository].curves([task])[task.task]
-
-
 def load_first_and_last_accuracy(
     consortium: Consortium, tasks: Sequence[TaskResponse]
 ) -> dict[int, list[EvaluationResponse]]:
@@ -181,8 +175,5 @@ def load_first_and_last_accuracy(
 def _draft_action(ctx: PageContext, call: Pause | Unpause | Cancel) -> Response:
     with ctx.read_consortium() as consortium:
         name = consortium.task(call.task).name or call.task
-
-    def draft() -> str:
-        return get_action_path(ctx.services[GovernanceActionService].change_task(call, None).action)
-
-    return ctx.confirm(call.kind, f"/tasks/{call.task}", draft, name=name)
+    actions = ctx.services[GovernanceActionService]
+    return ctx.confirm(call.kind, f"/tasks/{call.task}", lambda: actions.change_task(call, None), name=name)
