@@ -27,17 +27,9 @@ class GovernanceActionRepository(Repository):
         """
         return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
 
-    def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[GovernanceActionRecord]:
-        """Return one page of governance actions, newest first.
-
-        Args:
-            number: Return only actions with a smaller row id.
-            limit: Maximum number of rows.
-            valid_unix_s: Leave out actions that expired before this time.
-        """
-        return self._newest(
-            GovernanceActionRow.id < number, GovernanceActionRow.expiry_unix_s >= valid_unix_s, limit=limit
-        )
+    def before(self, number: int, limit: int) -> list[GovernanceActionRecord]:
+        """Return up to `limit` actions whose row id is smaller than `number`."""
+        return self._newest(GovernanceActionRow.id < number, limit=limit)
 
     def unsent(self, signatures: int, now_unix_s: int) -> list[GovernanceActionRecord]:
         """Return unexpired governance actions with at least `signatures` signatures, yet to be sent.

@@ -324,9 +324,8 @@ def load_actions(
     if status is None:
         found = unit[GovernanceActionRepository].before(before, limit + 1)
     else:
-        found = unit[GovernanceActionRepository].before(
-            before, MAX_ACTIONS, valid_unix_s=chain_time_unix_s(unit, clock)
-        )
+        pending = unit[GovernanceActionRepository].unexecuted(chain_time_unix_s(unit, clock), MAX_ACTIONS)
+        found = [record for record in pending if record.id < before]
     numbers = {record.digest: record.id for record in found}
     responses = [response for response in _responses(unit, found, clock) if status in (None, response.status)]
     return Page.from_rows(responses, limit, lambda response: (numbers[response.action],))

@@ -1,9 +1,9 @@
 """Enrolment of networks: an admin invites, the network submits its keys, and the council admits it."""
 
-import hashlib
 import re
 import secrets
 from dataclasses import dataclass
+from functools import partial
 
 from sqlalchemy import select
 
@@ -16,6 +16,7 @@ from contracts.api.enrolment import (
     EnrolmentStatus,
     InviteResponse,
 )
+from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Enrolment
@@ -93,9 +94,7 @@ class EnrolmentService:
             UnprocessableError: The statement does not match the invite, or its signature is invalid.
             ConflictError: The invite was used, or another enrolment has the same name, key or certificate.
         """
-        return self.signatures.run_verified(
-            lambda accepted: self._enrol(secret, statement, signature, accepted)
-        )
+        return self.signatures.run_verified(partial(self._enrol, secret, statement, signature))
 
     def _enrol(
         self, secret: str, statement: Enrolment, signature: str, accepted: SignatureClaim | None
@@ -201,7 +200,7 @@ def invite_digest(secret: str) -> str:
 
     The secret has 256 random bits, so it needs no slow password hash.
     """
-    return "0x" + hashlib.sha256(secret.encode(errors="replace")).hexdigest()
+    return sha256_digest(secret.encode(errors="replace"))
 
 
 def _compare(heard: str, known: str) -> None:

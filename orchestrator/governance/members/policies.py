@@ -11,8 +11,7 @@ from typing import Any
 import rfc8785
 from sqlalchemy import delete, select
 
-from collegium.web.errors import NotAllowedError, NotFoundError, UnprocessableError
-from collegium.web.keyset import Key, Page
+from collegium.web.errors import NotAllowedError, UnprocessableError
 from contracts.digests import sha256_digest
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -22,7 +21,6 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.tables import PolicyVersion
-from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 
 MAX_POLICY_BYTES = 1 << 16
@@ -37,43 +35,10 @@ NO_POLICY = "none"
 
 @dataclass(frozen=True)
 class PolicyService:
-    """Reads and publishes network policies."""
+    """Publishes network policies."""
 
     database: Database
     clock: Clock
-
-    def policy(self, caller: Principal, node: str) -> PolicyVersion:
-        """Return a network's current policy.
-
-        Raises:
-            NotAllowedError: The caller operates another network.
-            NotFoundError: The node is unknown, or has no policy.
-        """
-        permissions.require_node(caller, node)
-        with self.database.read() as unit:
-            require_node(unit, node)
-            newest = _newest_policy(unit, node)
-        if newest is None:
-            raise NotFoundError(f"{node} has not published a policy")
-        return newest
-
-    def policies(self, caller: Principal, node: str, after: Key | None, limit: int) -> Page[PolicyVersion]:
-        """Return one page of a network's policy versions, oldest first.
-
-        Args:
-            caller: The authenticated caller; operators can read only their own network.
-            node: The network's node address.
-            after: Pagination key to start after.
-            limit: Page size.
-
-        Raises:
-            NotAllowedError: The caller operates another network.
-            NotFoundError: The node is unknown.
-        """
-        permissions.require_node(caller, node)
-        with self.database.read() as unit:
-            require_node(unit, node)
-            return unit.page(select(PolicyVersion).filter_by(node=node), PolicyVersion.version, after, limit)
 
     def publish_policy(
         self, caller: Principal, node: str, document: dict[str, Any], expected: frozenset[str] | None
@@ -99,7 +64,7 @@ class PolicyService:
         canonical = _canonical(document)
         with self.database.write() as unit:
             require_node(unit, node)
-            newest = _newest_policy(unit, node)
+            newest = find_current_policy(unit, node)
             check_version(NO_POLICY if newest is None else newest.digest, expected)
             digest = sha256_digest(canonical)
             if newest is not None and newest.digest == digest:
@@ -125,7 +90,8 @@ def require_operator(principal: Principal, node: str) -> None:
         )
 
 
-def _newest_policy(unit: UnitOfWork, node: str) -> PolicyVersion | None:
+def find_current_policy(unit: UnitOfWork, node: str) -> PolicyVersion | None:
+    """Return the newest version of a network's policy, if it has published one."""
     query = select(PolicyVersion).filter_by(node=node).order_by(PolicyVersion.version.desc())
     return unit.scalar(query.limit(1))
 

@@ -21,7 +21,6 @@ from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.governance.council.service import GovernanceActionService
-from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -55,9 +54,11 @@ def list_nodes(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[
     """List all nodes that were ever admitted, by address."""
     (after,) = paging.after(_NODES) or ("",)
     with services.database.read() as unit:
-        names = unit[NameRepository].names()
-        found = unit[ProjectionRepository].nodes(str(after), paging.limit + 1)
-        views = [build_node_response(unit, state, names.get(state.node)) for state in found]
+        chain, names = unit[ProjectionRepository], unit[NameRepository].names()
+        views = [
+            NodeResponse.from_source(each, final=chain.is_final(each), name=names.get(each.node))
+            for each in chain.nodes(str(after), paging.limit + 1)
+        ]
     return _NODES.to_response(Page.from_rows(views, paging.limit, lambda view: (view.node,)))
 
 
@@ -73,7 +74,8 @@ def admit_node(request: NodeRequest, services: ServicesDep, _: Caller) -> Govern
 def get_node(node: NodeInPath, services: ServicesDep, _: Caller) -> NodeResponse:
     """Get a node."""
     with services.database.read() as unit:
-        return build_node_response(unit, require_node(unit, node), unit[NameRepository].names().get(node))
+        state, name = require_node(unit, node), unit[NameRepository].names().get(node)
+        return NodeResponse.from_source(state, final=unit[ProjectionRepository].is_final(state), name=name)
 
 
 # The signature alone authorises these calls, but an operator may still act only for its own node.

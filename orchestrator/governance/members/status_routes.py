@@ -1,17 +1,23 @@
 """REST endpoints for a network's site status, egress summaries and policy."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Annotated, Any
 
 from fastapi import APIRouter, Path, Response
+from sqlalchemy import select
 
+from collegium.web.errors import NotFoundError
 from collegium.web.pagination import Listing, PagingDep
 from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, Name
 from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
 from contracts.api.status import EgressSummary, NetworkStatus
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.governance.members.policies import PolicyService
+from orchestrator.database import UnitOfWork
+from orchestrator.governance.members.policies import PolicyService, find_current_policy
 from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
+from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
@@ -27,12 +33,19 @@ class PolicyRequest(Body):
     document: dict[str, Any]
 
 
-@router.get("/sites")
-def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> NetworkStatusResponse:
-    """List a network's sites and their problems. Operators can read only their own network."""
+@contextmanager
+def _read_network(services: ServicesDep, caller: Caller, node: str) -> Iterator[UnitOfWork]:
+    """Open a read transaction, unless the node is unknown or the caller operates another network."""
     permissions.require_node(caller, node)
     with services.database.read() as unit:
         require_node(unit, node)
+        yield unit
+
+
+@router.get("/sites")
+def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> NetworkStatusResponse:
+    """List a network's sites and their problems. Operators can read only their own network."""
+    with _read_network(services, caller, node) as unit:
         return load_statuses(unit, node).get(node, NO_STATUS)
 
 
@@ -55,10 +68,8 @@ def list_egress(
 
     Operators can read only their own network.
     """
-    permissions.require_node(caller, node)
     listing = Listing(f"egress of {node}", (str,))
-    with services.database.read() as unit:
-        require_node(unit, node)
+    with _read_network(services, caller, node) as unit:
         found = load_egress(unit, node)
     return paging.paginate(listing, found, lambda each: (each.site,))
 
@@ -78,7 +89,9 @@ def report_egress(
 @router.get("/policy")
 def get_policy(node: NodeInPath, response: Response, services: ServicesDep, caller: Caller) -> PolicyResponse:
     """Get a network's current policy."""
-    policy = services[PolicyService].policy(caller, node)
+    with _read_network(services, caller, node) as unit:
+        if (policy := find_current_policy(unit, node)) is None:
+            raise NotFoundError(f"{node} has not published a policy")
     response.headers["ETag"] = entity_tag(policy.digest)
     return PolicyResponse.model_validate(policy)
 
@@ -104,5 +117,7 @@ def list_policies(
 ) -> ListPage[PolicyResponse]:
     """List all versions of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
-    page = services[PolicyService].policies(caller, node, paging.after(listing), paging.limit)
+    query, after = select(PolicyVersion).filter_by(node=node), paging.after(listing)
+    with _read_network(services, caller, node) as unit:
+        page = unit.page(query, PolicyVersion.version, after, paging.limit)
     return listing.to_response(page.map(PolicyResponse.model_validate))

@@ -154,20 +154,11 @@ def build_withdrawal_responses(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> 
     finals = chain.final_digests()
     tasks, sources = chain.tasks(), unit[SpecRepository].sources()
     # An initial adapter that was extracted from a model counts as that model.
-    cut = {
-        each.terms.initial_adapter_digest: sources.get(each.terms.spec_digest)
-        for each in tasks
-        if each.terms.spec_digest in sources
-    }
+    initial = {each.task: each.terms.initial_adapter_digest for each in tasks}
+    cut = {initial[each.task]: source for each in tasks if (source := sources.get(each.terms.spec_digest))}
     models = {
-        each.task: [
-            ModelRef(
-                task=each.task,
-                round=0,
-                digest=cut.get(each.terms.initial_adapter_digest) or each.terms.initial_adapter_digest,
-            )
-        ]
-        for each in tasks
+        task: [ModelRef(task=task, round=0, digest=cut.get(digest, digest))]
+        for task, digest in initial.items()
     }
     for (task, number), digest in sorted(finals.items()):
         models[task].append(ModelRef(task=task, round=number, digest=digest))

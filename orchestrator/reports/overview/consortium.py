@@ -10,7 +10,6 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
-from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.responses import build_task_responses
 
@@ -47,7 +46,10 @@ class Consortium:
     @cached_property
     def nodes(self) -> dict[str, NodeResponse]:
         """All nodes that were ever admitted, keyed by address and sorted by name."""
-        views = (build_node_response(self.unit, each, self.name(each.node)) for each in self.chain.nodes())
+        views = (
+            NodeResponse.from_source(each, final=self.chain.is_final(each), name=self.name(each.node))
+            for each in self.chain.nodes()
+        )
         return {each.node: each for each in sorted(views, key=lambda view: str(view.name).lower())}
 
     @cached_property
