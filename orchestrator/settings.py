@@ -188,7 +188,6 @@ class Settings(BaseSettings):
         try:
             roles = RoleMap.parse(self.oidc_roles)
             limits = Limits(requests=self.rate_limit, processes=self.api_processes)
-            limits.check()
         except ValueError as error:
             raise SettingsError(
                 f"{describe_setting('oidc_roles')}, or {describe_setting('rate_limit')}: {error}"

@@ -9,6 +9,7 @@ result once it is ready.
 
 import asyncio
 import logging
+from dataclasses import dataclass
 from http import HTTPStatus
 
 from starlette.datastructures import Headers
@@ -38,34 +39,28 @@ async def _send_in_chunks(message: Message, send: Send) -> None:
     await send(message)
 
 
+@dataclass(frozen=True)
 class TimeoutMiddleware:
     """Responds with 503 on timeout, or closes the connection if the response has already started.
 
-    Args:
+    Attributes:
         app: The wrapped application.
         streamed_prefix: Path prefix of streaming routes, which have only an idle timeout.
         request_timeout_s: Total time for an ordinary request.
         idle_timeout_s: Time for the client to read one chunk of a stream.
     """
 
-    def __init__(
-        self,
-        app: ASGIApp,
-        streamed_prefix: str,
-        request_timeout_s: float = REQUEST_TIMEOUT_S,
-        idle_timeout_s: float = IDLE_TIMEOUT_S,
-    ) -> None:
-        self._app = app
-        self._streamed_prefix = streamed_prefix
-        self._request_timeout_s = request_timeout_s
-        self._idle_timeout_s = idle_timeout_s
+    app: ASGIApp
+    streamed_prefix: str
+    request_timeout_s: float = REQUEST_TIMEOUT_S
+    idle_timeout_s: float = IDLE_TIMEOUT_S
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
         if scope["type"] != "http":
-            await self._app(scope, receive, send)
+            await self.app(scope, receive, send)
             return
-        is_stream = scope["path"].startswith(self._streamed_prefix)
+        is_stream = scope["path"].startswith(self.streamed_prefix)
         has_begun = False
 
         async def send_in_time(message: Message) -> None:
@@ -79,19 +74,19 @@ class TimeoutMiddleware:
                 await _send_in_chunks(message, send)
                 return
             try:
-                async with asyncio.timeout(self._idle_timeout_s):
+                async with asyncio.timeout(self.idle_timeout_s):
                     await send(message)
             except TimeoutError:
                 raise _SlowClientError from None
 
         try:
-            async with asyncio.timeout(None if is_stream else self._request_timeout_s) as whole:
-                await self._app(scope, receive, send_in_time)
+            async with asyncio.timeout(None if is_stream else self.request_timeout_s) as whole:
+                await self.app(scope, receive, send_in_time)
         except (TimeoutError, _SlowClientError):
             if has_begun:
                 # uvicorn closes the connection of an incomplete response.
                 logger.warning("a client did not read its response in time")
                 return
-            detail = f"the hub could not respond within {self._request_timeout_s:.0f} s"
+            detail = f"the hub could not respond within {self.request_timeout_s:.0f} s"
             late = problem_response(HTTPStatus.SERVICE_UNAVAILABLE, "deadline_exceeded", detail)
             await late(scope, receive, send)

@@ -6,6 +6,7 @@ address that sends many are delayed.
 """
 
 import math
+import re
 from dataclasses import dataclass
 
 from collegium.web.errors import TooManyRequestsError
@@ -14,7 +15,6 @@ from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 from orchestrator.web.access.principal import ROLES, Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
-from orchestrator.web.access.rates import Rate
 
 AUTH_FAILURE_BURST = 60
 """Failed authentications per address before responses are delayed."""
@@ -25,6 +25,8 @@ MAX_AUTH_FAILURE_DELAY_S = 2.0
 PRIVILEGED_RATE_FACTOR = 5
 """Admins and the coordinator act for all networks, and get this multiple of the rate limit."""
 _ALL = "all"
+_WINDOWS_S = {"second": 1, "minute": 60, "hour": 3600, "day": 86_400}
+_RATE = re.compile(r"([1-9][0-9]{0,11})/(second|minute|hour|day)")
 ANONYMOUS_SHARES = 20
 """Number of addresses that it takes to exhaust the shared limit for unauthenticated clients."""
 BODY_BYTES_PER_REQUEST = 1 << 14
@@ -47,33 +49,37 @@ class Limits:
     auth_failure_interval_s: float = AUTH_FAILURE_INTERVAL_S
     processes: int = 1
 
-    def check(self) -> None:
+    def __post_init__(self) -> None:
         """Raise `ValueError` if a rate limit is malformed, or too small to divide among the API processes."""
         for limit in (self.requests, self.contract_signatures):
             if limit is not None:
                 self.share(limit)
 
-    def share(self, limit: str) -> Rate:
-        """Divide a rate limit such as `600/minute` by the number of API processes.
+    def share(self, limit: str) -> tuple[int, int]:
+        """Return one process's share of a limit such as `600/minute`: requests, and the window in seconds.
 
         Raises:
             ValueError: The limit is malformed, or leaves less than one request per process.
         """
-        return Rate.parse(limit).share(self.processes)
+        if (written := _RATE.fullmatch(limit)) is None:
+            raise ValueError(
+                f"{limit!r} is not a rate limit; write one like 600/minute, per second, minute, hour or day"
+            )
+        if (amount := int(written[1])) < self.processes:
+            raise ValueError(f"{amount} is less than one for each of {self.processes} processes")
+        return amount // self.processes, _WINDOWS_S[written[2]]
 
 
 class Throttle:
     """Enforces the API's rate limits. Its `check_*` methods raise `TooManyRequestsError`."""
 
     def __init__(self, limits: Limits) -> None:
-        self._requests = {} if limits.requests is None else _by_role(limits.share(limits.requests))
-        self._contract_signatures = _build_limiter(limits.share(limits.contract_signatures))
-        anonymous_rate = limits.share(limits.contract_signatures)
-        self._anonymous_signatures = _build_limiter(anonymous_rate)
+        self._requests = {} if limits.requests is None else _by_role(*limits.share(limits.requests))
+        amount, window_s = limits.share(limits.contract_signatures)
+        self._contract_signatures = _build_limiter(amount, window_s)
+        self._anonymous_signatures = _build_limiter(amount, window_s)
         """Shared by all unauthenticated clients, because RPC calls may cost money."""
-        self._signatures_per_address = _build_limiter(
-            Rate(max(1, anonymous_rate.amount // ANONYMOUS_SHARES), anonymous_rate.window_s)
-        )
+        self._signatures_per_address = _build_limiter(max(1, amount // ANONYMOUS_SHARES), window_s)
         self._refusals = RateLimiter(AUTH_FAILURE_BURST, limits.auth_failure_interval_s)
 
     def check_request(self, principal: Principal, operation: str | None = None) -> None:
@@ -121,13 +127,14 @@ class Throttle:
             _require(self._anonymous_signatures.take(_ALL))
 
 
-def _by_role(rate: Rate) -> dict[Role, RateLimiter]:
-    privileged = _build_limiter(Rate(rate.amount * PRIVILEGED_RATE_FACTOR, rate.window_s))
-    return dict.fromkeys(ROLES, _build_limiter(rate)) | {"admin": privileged, "coordinator": privileged}
+def _by_role(amount: int, window_s: int) -> dict[Role, RateLimiter]:
+    ordinary = _build_limiter(amount, window_s)
+    privileged = _build_limiter(amount * PRIVILEGED_RATE_FACTOR, window_s)
+    return dict.fromkeys(ROLES, ordinary) | {"admin": privileged, "coordinator": privileged}
 
 
-def _build_limiter(rate: Rate) -> RateLimiter:
-    return RateLimiter(rate.amount, rate.window_s / rate.amount)
+def _build_limiter(amount: int, window_s: int) -> RateLimiter:
+    return RateLimiter(amount, window_s / amount)
 
 
 def _require(wait_s: float) -> None:

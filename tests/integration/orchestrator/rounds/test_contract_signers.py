@@ -306,4 +306,4 @@ def test_a_wallet_enrols(rig: Rig) -> None:
 
 def test_invalid_limit_settings_are_named() -> None:
     with pytest.raises(ValueError, match="often"):
-        Limits(contract_signatures="often").check()
+        Limits(contract_signatures="often")

@@ -119,7 +119,7 @@ def test_several_processes_allow_no_more_together_than_one() -> None:
                 allowed += 1
     assert allowed == 6
     with pytest.raises(ValueError, match="processes"):
-        Limits(requests="2/minute", processes=3).check()
+        Limits(requests="2/minute", processes=3)
 
 
 @pytest.mark.parametrize("limit", ["a lot", "0/minute", "3/fortnight", "-1/minute", "3 / minute", ""])
