@@ -17,11 +17,10 @@ app = CommandGroup(
 @app.result_command("put")
 def put(file: Annotated[Path, typer.Option(help="The file to upload.")], api: Hub) -> CommandResult:
     """Upload a file under its SHA-256 digest. An interrupted upload resumes."""
-    import hashlib
+    from contracts.digests import file_digest
 
     with translate_file_errors(file):
-        with file.open("rb") as opened:
-            digest = "0x" + hashlib.file_digest(opened, "sha256").hexdigest()
+        digest = file_digest(file)
         api.upload(digest, file)
     return CommandResult({"digest": digest}, f"uploaded {file} as {digest}")
 

@@ -99,27 +99,19 @@ def parse_address(text: str) -> str:
 
 
 @contextmanager
-def translate_chain_errors() -> Iterator[None]:
-    """Re-raise contract reverts and RPC failures in the block as `CommandError`."""
-    from orchestrator.chain.ports import ChainError, ContractRevertError
-
-    try:
-        yield
-    except ContractRevertError as error:
-        raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
-    except ChainError as error:
-        raise CommandError(str(error), code="chain_error") from error
-
-
-@contextmanager
 def _open_payer(
     rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption
 ) -> Iterator["Payer"]:
     """Yield the paying account, and translate chain errors raised in the block."""
+    from orchestrator.chain.ports import ChainError, ContractRevertError
     from orchestrator.governance.council.payer import Payer
 
-    with translate_chain_errors():
+    try:
         yield Payer(rpc_url, read_deployment_file(deployment), read_private_key(key_file))
+    except ContractRevertError as error:
+        raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
+    except ChainError as error:
+        raise CommandError(str(error), code="chain_error") from error
 
 
 PayerContext = Annotated[AbstractContextManager["Payer"], _open_payer]

@@ -44,13 +44,8 @@ class NodeSignInService:
             NotFoundError: The node was never admitted.
             NotAllowedError: It was dismissed.
         """
-        expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
-        with self.database.read() as unit:
-            signer = require_node(unit, node).signer
-            require_not_dismissed(unit, node)
-        return self._sign_in(
-            node, signer, new_nonce(self._key, Challenge(node, expires_unix_s)), expires_unix_s
-        )
+        challenge = Challenge(node, self.clock.now_unix_s() + CHALLENGE_S)
+        return self._build_sign_in(new_nonce(self._key, challenge), challenge)
 
     def redeem(self, nonce: str, signature: str) -> TokenSecretResponse:
         """Exchange a signed challenge for an operator token. Each challenge works once.
@@ -64,11 +59,8 @@ class NodeSignInService:
         parsed = read_nonce(self._key, nonce)
         if parsed is None or self.clock.now_unix_s() >= parsed.expires_unix_s:
             raise UnauthenticatedError(_INVALID_CHALLENGE)
-        with self.database.read() as unit:
-            signer = require_node(unit, parsed.node).signer
-            require_not_dismissed(unit, parsed.node)
-        sign_in = self._sign_in(parsed.node, signer, nonce, parsed.expires_unix_s)
-        claim = SignatureClaim(signer, format_digest(sign_in.digest), signature)
+        sign_in = self._build_sign_in(nonce, parsed)
+        claim = SignatureClaim(sign_in.signer, format_digest(sign_in.digest), signature)
         refusal = "the signature is not by the node's signing key over this challenge"
         try:
             self.signatures.run_verified(lambda accepted: claim.require(accepted, refusal))
@@ -76,7 +68,7 @@ class NodeSignInService:
             raise UnauthenticatedError(str(error)) from error
         self._consume(nonce, parsed)
         set_audit_caller(parsed.node, "operator")
-        return self.tokens.issue_to_signer(parsed.node, signer, TOKEN_S)
+        return self.tokens.issue_to_signer(parsed.node, sign_in.signer, TOKEN_S)
 
     @cached_property
     def _key(self) -> str:
@@ -90,14 +82,17 @@ class NodeSignInService:
                 raise UnauthenticatedError(_INVALID_CHALLENGE)
             store_session(unit, "challenge", nonce, holder, self.clock.now_unix_s())
 
-    def _sign_in(self, node: str, signer: str, nonce: str, expires_unix_s: int) -> SignIn:
+    def _build_sign_in(self, nonce: str, challenge: Challenge) -> SignIn:
+        with self.database.read() as unit:
+            signer = require_node(unit, challenge.node).signer
+            require_not_dismissed(unit, challenge.node)
         return SignIn(
             url=self.public_url,
-            node=node,
+            node=challenge.node,
             signer=signer,
             chain_id=self.deployment.chain_id,
             registry=self.deployment.registry,
             nonce=nonce,
-            issued_unix_s=expires_unix_s - CHALLENGE_S,
-            expires_unix_s=expires_unix_s,
+            issued_unix_s=challenge.expires_unix_s - CHALLENGE_S,
+            expires_unix_s=challenge.expires_unix_s,
         )

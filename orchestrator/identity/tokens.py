@@ -179,8 +179,7 @@ class TokenService:
             if record.id != caller.token:
                 _require_within(caller, record.role, record.node, record.operations)
                 _require_no_longer(caller, now_unix_s + lifetime_s)
-                if caller.node is not None:
-                    record.signer = unit.get_one(TokenRecord, caller.token).signer
+                record.signer = revocation.find_signer(unit, caller)
             record.issuers = sorted({*record.issuers, *issuers} - {revocation.format_label(record)})
             record.secret_hash = _hash(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s

@@ -60,7 +60,7 @@ class UserService:
         with self.database.write() as unit:
             if request.node is not None:
                 require_node(unit, request.node)
-            if _named(unit, request.name) is not None:
+            if _find_user(unit, "passkey", request.name) is not None:
                 raise ConflictError(f"somebody is named {request.name!r} already", code="name_taken")
             if unit.count(UserRecord, UserRecord.sign_in_method == "passkey") >= MAX_USERS:
                 raise ConflictError(f"the hub keeps {MAX_USERS} users; remove some, or use single sign-on")
@@ -143,7 +143,7 @@ class UserService:
             ConflictError: `is_new_admin` is set, but the user has another role.
         """
         with self.database.write() as unit:
-            record = _named(unit, name)
+            record = _find_user(unit, "passkey", name)
             if record is None and is_new_admin:
                 unit.add(record := UserRecord("passkey", name, name, "admin", None))
             if record is None:
@@ -160,9 +160,7 @@ class UserService:
         """
         name = "".join(filter(str.isprintable, user.name))[:80]
         with self.database.write() as unit:
-            record = unit.scalar(
-                select(UserRecord).filter_by(sign_in_method="provider", subject=user.subject)
-            )
+            record = _find_user(unit, "provider", user.subject)
             if record is not None and (record.role, record.node) != (grant.role, grant.node):
                 revocation.revoke_derived(unit, record)
             record = record or UserRecord("provider", user.subject, name, grant.role, grant.node)
@@ -177,9 +175,7 @@ class UserService:
         Called when the identity provider no longer gives the user any role.
         """
         with self.database.write() as unit:
-            record = unit.scalar(
-                select(UserRecord).filter_by(sign_in_method="provider", subject=user.subject)
-            )
+            record = _find_user(unit, "provider", user.subject)
             if record is not None:
                 set_audit_caller(record.name, record.role)
                 revocation.revoke(unit, record)
@@ -200,8 +196,8 @@ class UserService:
         return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.format_label(record)}))
 
 
-def _named(unit: UnitOfWork, name: str) -> UserRecord | None:
-    return unit.scalar(select(UserRecord).filter_by(sign_in_method="passkey", subject=name))
+def _find_user(unit: UnitOfWork, method: Literal["passkey", "provider"], subject: str) -> UserRecord | None:
+    return unit.scalar(select(UserRecord).filter_by(sign_in_method=method, subject=subject))
 
 
 def _load_user(unit: UnitOfWork, user: int) -> UserRecord:
