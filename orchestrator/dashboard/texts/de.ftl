@@ -1165,14 +1165,6 @@ fault-silent = { $name } hat nicht geantwortet
 fault-unrevealed = { $name } hat seine Stimme nicht offengelegt
 fault-broken = { $name } hat einen defekten Adapter eingereicht
 
-## tasks/points.html
-
-summary-round-voided = Der Rat hat die Punkte dieser Runde annulliert.
-points-awarded = Vergebene Punkte
-voided = annulliert
-points-lost = Jeder Wert umfasst Vorschlag und Abstimmung. Nur ein abgelehnter oder defekter Vorschlag kostet Punkte.
-void = Runde annullieren …
-
 ## tasks/processing_record.html
 
 summary-processing-record = <strong>{ $n ->
@@ -1313,6 +1305,11 @@ standing-reason-refused = <strong>Abgelehnt: Dieser Vorschlag verschlechtert das
 standing-reason-unscored = <strong>Nicht berücksichtigt: Zu wenige Voter haben den Vorschlag bewertet.</strong> Das wird dem Proposer nicht angelastet.
 standing-reason-broken = <strong>Nicht berücksichtigt: Für die meisten Voter war die Adapterdatei unbrauchbar.</strong>
 standing-reason-undecided = <strong>Unentschieden: Die fehlenden Stimmen hätten das Ergebnis ändern können.</strong> Das wird dem Proposer nicht angelastet.
+summary-round-voided = Der Rat hat die Punkte dieser Runde annulliert.
+points-awarded = Vergebene Punkte
+voided = annulliert
+points-lost = Jeder Wert umfasst Vorschlag und Abstimmung. Nur ein abgelehnter oder defekter Vorschlag kostet Punkte.
+void = Runde annullieren …
 
 ## tasks/task.html
 

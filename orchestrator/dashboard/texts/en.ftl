@@ -1168,14 +1168,6 @@ fault-silent = { $name } did not respond
 fault-unrevealed = { $name } did not reveal its vote
 fault-broken = { $name } submitted a broken adapter
 
-## tasks/points.html
-
-summary-round-voided = The council voided this round's points.
-points-awarded = Points awarded
-voided = voided
-points-lost = Each value combines proposing and voting. Only a refused or broken proposal loses points.
-void = Void round …
-
 ## tasks/processing_record.html
 
 summary-processing-record = <strong>{ $n ->
@@ -1319,6 +1311,11 @@ standing-reason-refused = <strong>Refused: this proposal makes the model clearly
 standing-reason-unscored = <strong>Excluded: too few voters scored this proposal.</strong> This does not count against the proposer.
 standing-reason-broken = <strong>Excluded: most voters found the adapter file unusable.</strong>
 standing-reason-undecided = <strong>Undecided: the missing votes could have changed the outcome.</strong> This does not count against the proposer.
+summary-round-voided = The council voided this round's points.
+points-awarded = Points awarded
+voided = voided
+points-lost = Each value combines proposing and voting. Only a refused or broken proposal loses points.
+void = Void round …
 
 ## tasks/task.html
 
