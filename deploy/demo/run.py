@@ -185,7 +185,7 @@ class DemoRun:
         if profile.name == "tiny":
             toy_data.build(seed, folder, profile.networks, profile.hospitals_per_network)
             random_llama.write(model_folder := self._layout.folder / "random-llama")
-            model_cache.add(task.spec.base_model.source, cache, model_folder)
+            model_cache.add_by_name(str(model_folder), cache)
             return task
         sizes = icd10.PRIVATE_SIZES if profile.is_private else icd10.DEMO_SIZES
         icd10.build(seed, folder, profile.networks, profile.hospitals_per_network, sizes)

@@ -57,7 +57,7 @@ def _check_device(site: SiteFile) -> Check:
                 "device", device.description if isinstance(device, WorkerGroup) else describe_device(device)
             )
     except InnerRoundError as error:
-        return failed("device", error.for_operator().message)
+        return failed("device", str(error.for_operator()))
 
 
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
