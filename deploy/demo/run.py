@@ -12,6 +12,7 @@ from rich.console import Console
 
 from collegium.task_folder import BuiltTask
 from contracts.api.rounds import RoundResponse
+from contracts.task.base_model import FolderSource
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.consortium import DeployedConsortium
 from deploy.consortium.deployed.hosts import Hosts
@@ -185,7 +186,7 @@ class DemoRun:
         if profile.name == "tiny":
             toy_data.build(seed, folder, profile.networks, profile.hospitals_per_network)
             random_llama.write(model_folder := self._layout.folder / "random-llama")
-            model_cache.add_by_name(str(model_folder), cache)
+            model_cache.add(FolderSource(kind="folder", name=model_folder.name), cache, model_folder)
             return task
         sizes = icd10.PRIVATE_SIZES if profile.is_private else icd10.DEMO_SIZES
         icd10.build(seed, folder, profile.networks, profile.hospitals_per_network, sizes)
