@@ -83,10 +83,11 @@ def evaluate(
     from tier_local.data.layout import parse_assignments
 
     with handle_errors(as_json):
-        loaded, plot = _load_run(run, model_cache, threads), plot or run / "evaluation.png"
-        if plot.suffix not in (".png", ".svg", ".pdf") or not os.access(plot.parent, os.W_OK):
+        if plot is None:
+            plot = run / "evaluation.png" if os.access(run, os.W_OK) else None
+        elif plot.suffix not in (".png", ".svg", ".pdf") or not os.access(plot.parent, os.W_OK):
             raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in a writable folder")
-        evaluation = loaded.evaluate(
+        evaluation = _load_run(run, model_cache, threads).evaluate(
             data,
             columns=parse_assignments(column or (), "--column"),
             compare=parse_named_files(compare or (), "--compare", reserved=()),
@@ -96,7 +97,7 @@ def evaluate(
             num_samples=num_samples,
         )
         evaluation.plot(plot)
-    print_status(f"wrote the plot {plot}")
+    print_status(f"wrote the plot {plot}" if plot else f"{run} is read-only; for a plot, pass --plot FILE")
     # Round-trip through JSON text, which turns NaN and infinity into null.
     print_result(json.loads(evaluation.model_dump_json()), str(evaluation), as_json)
 

@@ -2,9 +2,12 @@
 
 import csv
 import json
+import os
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -16,6 +19,7 @@ from deploy.demo import random_llama
 from tier_local.cli.run import evaluate_app, predict_app
 from tier_local.evaluation import intervals
 from tier_local.run import RoundSummary
+from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.tasks.check import load_records
 from tier_local.training.learner import Learner
 
@@ -110,13 +114,32 @@ def test_every_form_of_the_results_has_the_models_and_the_relaxed_rules(run: Run
     assert RULE in str(run)
 
 
-@pytest.mark.usefixtures("no_memory_limit")
+@pytest.fixture
+def restored_process() -> Iterator[None]:
+    """Undo the memory limit and the variables that a command sets, which later tests would inherit."""
+    with restore_memory_limit(), patch.dict(os.environ):
+        yield
+
+
+@pytest.mark.usefixtures("restored_process")
 def test_the_command_writes_its_plot_without_following_a_link(run: Run, tmp_path: Path) -> None:
     (data := tmp_path / "test.json").write_text(rows := json.dumps(make_rows("table")))
     (plot := run.folder / "evaluation.png").symlink_to(data)
     assert "auroc" in CliRunner().invoke(evaluate_app, [str(run.folder), str(data)]).stdout
     assert plot.read_bytes().startswith(b"\x89PNG")
     assert data.read_text() == rows
+
+
+@pytest.mark.usefixtures("restored_process")
+def test_the_command_evaluates_a_read_only_run(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (data := tmp_path / "test.json").write_text(json.dumps(make_rows("table")))
+    # A folder's mode would not stop root.
+    monkeypatch.setattr("os.access", lambda path, mode: (path, mode) != (run.folder, os.W_OK))
+    result = CliRunner().invoke(evaluate_app, [str(run.folder), str(data)])
+    assert "auroc" in result.stdout
+    assert "is read-only" in result.stderr
 
 
 def test_rounds_survive_loading_and_are_plotted(run: Run) -> None:
