@@ -25,6 +25,7 @@ from orchestrator.dashboard import assets, live
 from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, get_translator, negotiate_language
 from orchestrator.database.tables import AlertRecord
 from orchestrator.events.feed import EventFeed
+from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.absences.tables import AbsenceNote
@@ -299,6 +300,14 @@ def test_a_refused_form_keeps_what_was_typed_and_is_in_the_log(
     assert message("operation-invite_network") + " an-admin" in visible_text(
         browser.get("/audit?outcome=refused").text
     )
+
+
+def test_an_invite_gets_the_chosen_group_or_is_refused(scenario: Scenario, browser: TestClient) -> None:
+    for group, status in (("seven", 422), ("0", 422), ("7", 200)):
+        response = browser.post("/networks/invite", data={"network": "Emme", "group": group})
+        assert response.status_code == status
+    with scenario.database.read() as unit:
+        assert [each.group for each in unit.query(InviteRecord).filter_by(network="Emme")] == [7]
 
 
 def test_the_log_says_what_a_form_was_about_and_not_what_it_claims(
