@@ -127,11 +127,10 @@ def _read_or_build(
 
 def _build(task: "Task", out: Path) -> "BuiltTask":
     """Build a task such that too large a model gives an error, instead of invoking the OOM killer."""
-    from tier_local.site.policy.resources import limit_to_free_memory, restore_memory_limit
+    from tier_local.site.policy.resources import within_free_memory
 
     task.load_kind()
-    with restore_memory_limit():
-        limit_to_free_memory()
+    with within_free_memory():
         return task.build(out)
 
 

@@ -39,6 +39,7 @@ from tier_local.hospital.operations import Hospital
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
 from tier_local.run import Run
+from tier_local.site.policy.resources import within_free_memory
 from tier_local.tasks.task import Task
 
 MIN_RECORDS_FOR_GROUPS = 10
@@ -129,7 +130,7 @@ class DemoRun:
             if self._options.baselines:
                 with self._timed("baselines"):
                     test_set = self._add_baselines(running.consortium, run, evaluator)
-        with self._step("export", "Exporting the adapter"):
+        with self._step("export", "Exporting the adapter"), within_free_memory():
             run.export(layout.result, base=None if spec.base_model.source.kind == "hub" else str(base_model))
         if self._profile.is_private and self._options.inner is InnerMode.DEPLOYED:
             self._print_privacy_spent()
@@ -195,7 +196,9 @@ class DemoRun:
     def _create_consortium(self, draft: Task) -> Consortium:
         """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
         layout = self._layout
-        task = BuiltTask.read(draft.build(layout.task).folder, **self._profile.terms)
+        draft.load_kind()  # Fetches the model and imports PyTorch, which must not count against the limit.
+        with within_free_memory():
+            task = BuiltTask.read(draft.build(layout.task).folder, **self._profile.terms)
         # So that the dashboard can show what left each hospital, and why a job failed.
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:

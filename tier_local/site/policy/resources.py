@@ -95,6 +95,14 @@ def restore_memory_limit() -> Iterator[None]:
         _policy_limit_bytes = policy_limit_bytes
 
 
+@contextmanager
+def within_free_memory() -> Iterator[None]:
+    """Apply `limit_to_free_memory` only to the block, so that later subprocesses do not inherit the limit."""
+    with restore_memory_limit():
+        limit_to_free_memory()
+        yield
+
+
 def _free_bytes() -> Iterator[int]:
     """Yield the free bytes of the machine and of each cgroup that contains this process."""
     lines = (line.split() for line in Path("/proc/meminfo").read_text().splitlines())

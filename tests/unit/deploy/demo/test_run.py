@@ -1,0 +1,27 @@
+"""The demo builds its task within the free memory, and its daemons do not inherit that limit."""
+
+import resource
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from deploy.demo.cli import new_run_folder
+from deploy.demo.profile import TINY
+from deploy.demo.run import DemoOptions, DemoRun
+from tier_local.tasks.task import Task
+
+
+def test_memory_is_limited_only_during_the_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def build(*_: object) -> None:
+        raise MemoryError(resource.getrlimit(resource.RLIMIT_DATA))
+
+    monkeypatch.setattr("tier_local.site.policy.resources.count_gpus", lambda: 0)
+    monkeypatch.setattr(DemoRun, "_prepare_data", lambda _: Task.load(TINY.draft))
+    monkeypatch.setattr(Task, "load_kind", lambda _: None)
+    monkeypatch.setattr(Task, "build", build)
+    before = resource.getrlimit(resource.RLIMIT_DATA)
+    with new_run_folder(tmp_path / "run") as layout, pytest.raises(MemoryError) as raised:
+        DemoRun(TINY, layout, DemoOptions(1, False, tmp_path), Console(quiet=True)).start()
+    assert raised.value.args[0] != before
+    assert resource.getrlimit(resource.RLIMIT_DATA) == before
