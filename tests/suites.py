@@ -88,24 +88,29 @@ SUITES = {
         ("compatibility",), processes=1, prerequisites=("tests/compatibility/hardhat/node_modules/.ready",)
     ),
     "network": Suite(("network",), processes=1),
+    "release": Suite(("deploy/containers/test_release.py",), processes=1),
     "containers": Suite(("deploy/containers",), processes=1, prerequisites=("var/tools/.containers",)),
-    "deploy": Suite(("deploy",), processes=1),
+    "deploy-hub": Suite(("deploy/test_hub.py",), processes=1),
+    "deploy-network": Suite(("deploy",), processes=1),
     "gpu": Suite(("gpu",), processes=1),
 }
 
 ROTATION = (
-    ("federation",),
-    ("hub-faults",),
-    ("training",),
-    ("deploy", "network"),
-    ("compatibility", "deadlines"),
-    ("tier-faults",),
-    ("guides", "examples"),
     ("containers",),
-    ("protocol", "bench"),
+    ("deploy-hub", "network"),
+    ("deadlines",),
+    ("compatibility", "release"),
+    ("protocol",),
+    ("bench",),
     ("hub", "dashboard"),
+    ("federation",),
+    ("training",),
+    ("guides", "examples"),
+    ("tier-faults",),
+    ("hub-faults",),
+    ("deploy-network",),
 )
-"""The suites that `rotation` stands for: one row per day (UTC), in turn."""
+"""The suites that `rotation` stands for: one row per day (UTC), in turn. A row may take 25 minutes."""
 
 
 def find_suite(file: PurePath, markers: Set[str]) -> str | None:
