@@ -115,6 +115,7 @@ nav:
       - explanation/architecture.md
       - explanation/comparison.md
       - explanation/inner-tier.md
+      - explanation/labels.md
       - explanation/communication.md
       - security.md
       - explanation/privacy.md

@@ -103,7 +103,7 @@ class EvaluateReport(_Report):
     sites_left_out: dict[SiteName, ExclusionReason]
     records: int
     strata: int
-    """Number of strata with enough records, across the network, to count towards the loss."""
+    """Number of strata with sums of their own and enough records. A classification task has none."""
     traffic: Traffic = Traffic()
     """Bytes of the files that the network's server sent to its sites and received from them."""
     seconds: float

@@ -23,7 +23,8 @@ from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
 
 ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
-StratumWeights = Literal["equal", "already_equal", "examples"]
+StratumWeights = Literal["equal", "examples"]
+LabelShares = dict[ShortName, Annotated[float, Field(ge=1e-9, le=1)]]
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
 
@@ -35,16 +36,14 @@ class _Data(SpecModel):
     empty where they do not apply.
 
     Attributes:
-        stratum_weights: Governs training and voting alike. With ``equal``, every stratum or label weighs the
-            same, however rare. With ``examples``, every example does, which keeps probabilities calibrated.
-            ``already_equal`` is ``equal`` for strata that are about equally frequent over all hospitals:
-            averaging evens out each site's skew, so loss weights would only add noise.
-        min_stratum_records: With equal weights, a vote ignores a stratum with fewer records in the network.
+        stratum_weights: The mix of labels or strata for which the shared model is trained: ``equal``, that of
+            the sites' ``examples``, or each label's share. See ADR 0103.
+        min_stratum_records: A loss that weighs strata equally ignores one with fewer records.
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
     """
 
     kind: str
-    stratum_weights: StratumWeights = "equal"
+    stratum_weights: StratumWeights | LabelShares = "equal"
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
     max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
     layout_keys: ClassVar[tuple[str, ...]] = ()
@@ -54,6 +53,20 @@ class _Data(SpecModel):
     def tags(self) -> Tags:
         """The properties of the task's kind."""
         return get_tags(self.kind)
+
+    @property
+    def loss_weights(self) -> StratumWeights:
+        """Whether strata or examples weigh the same in training and votes. Labels get offsets instead."""
+        return "examples"
+
+    @model_validator(mode="after")
+    def _check_shares(self) -> Self:
+        if isinstance(shares := self.stratum_weights, dict):
+            if not (labels := getattr(self, "labels", None)):
+                raise ValueError('without labels, stratum_weights must be "equal" or "examples"')
+            if odd := sorted(shares.keys() ^ set(labels)):
+                raise ValueError(f"stratum_weights needs one share for each label: add or remove {odd[0]!r}")
+        return self
 
     @abstractmethod
     def describe(self) -> list[tuple[str, str]]:
@@ -98,6 +111,11 @@ class ChatData(_LanguageData):
     multi_label: bool = False
     """Whether a completion is a set of labels, separated by semicolons. Evaluation then reports F1."""
     labels: ClassVar[None] = None
+
+    @property
+    def loss_weights(self) -> StratumWeights:
+        """Whether strata or examples weigh the same in training and votes."""
+        return "equal" if self.strata and self.stratum_weights == "equal" else "examples"
 
     def describe(self) -> list[tuple[str, str]]:
         """Say which parts of a conversation the model learns."""
@@ -268,6 +286,15 @@ def get_strata(data: Data) -> tuple[str, ...]:
     if data.labels:
         return data.labels
     return data.strata if isinstance(data, ChatData) and data.strata else ("all",)
+
+
+def get_label_shares(data: Data) -> tuple[float, ...] | None:
+    """Return the frequencies of the labels for which the shared model predicts; None if none are stated."""
+    if not data.labels or (weights := data.stratum_weights) == "examples":
+        return None
+    shares = [weights[label] if isinstance(weights, dict) else 1.0 for label in data.labels]
+    total = sum(shares)
+    return tuple(each / total for each in shares)
 
 
 def uses_reasoning(data: Data) -> bool:

@@ -24,6 +24,7 @@ PRIVATE_RATE_FACTOR = 4.5
 
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
+_MAX_VOTE_EXAMPLES = 256
 _MICRO_BATCH_TOKENS = 1024
 """Larger micro-batches use more memory without being faster."""
 _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
@@ -144,8 +145,8 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
             "too_long": "skip" if kind == "choices" else "cut",
             "stratum_weights": "equal",
             "min_stratum_records": 2,
-            # Training on an example costs three forward passes, and a vote about a dozen per proposer.
-            "max_vote_examples": _clip(records // 5, 64, 1024),
+            # Every seat evaluates every proposal. With 16 seats, this costs about a third of an epoch.
+            "max_vote_examples": _clip(records // 20, 64, _MAX_VOTE_EXAMPLES),
         },
         "training": {
             "epochs": 1.0,
@@ -167,7 +168,8 @@ def _recommend_for_module(given: Settings, records: int) -> Settings:
     batches = max(1, records / _get_number(given, "training.batch_size", records))
     steps = math.ceil(_get_number(given, "training.epochs", 1) * batches)
     return {
-        "data": {"max_vote_examples": 1024, "options": {}},
+        # A model without a base model is cheap to evaluate, and rare outcomes need many examples.
+        "data": {"max_vote_examples": _MAX_VOTE_EXAMPLES if given.get("model") else 1024, "options": {}},
         "training": {
             "steps": _clip(4 * steps, _MIN_INNER_STEPS, 2000),
             "inner_rounds": _clip(steps // (2 * _MIN_INNER_STEPS), 1, 5),

@@ -66,7 +66,7 @@ _COMMENTS = {
     "columns": "as your files name them; this table stays on your machine",
     "data.template": '"plain" joins the messages, for a model without a usable chat template',
     "data.max_tokens": "longer sequences need more memory",
-    "data.stratum_weights": '"equal" weights rare labels up; "examples" keeps probabilities calibrated',
+    "data.stratum_weights": "the mix of labels for which the shared model's probabilities hold",
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
     "training.epochs": "passes over a hospital's records per round",

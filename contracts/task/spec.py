@@ -134,7 +134,7 @@ class TaskSpec(SpecModel):
             Feature.FREEZE_A: isinstance(adapter, Lora) and adapter.freeze_a,
             Feature.TRAINED_TOKENS: isinstance(adapter, Lora) and bool(adapter.trainable_token_indices),
             Feature.EXAMPLE: self.example is not None,
-            Feature.STRATUM_WEIGHTS: len(get_strata(data)) > 1 and data.stratum_weights == "equal",
+            Feature.STRATUM_WEIGHTS: len(get_strata(data)) > 1 and data.stratum_weights != "examples",
             Feature.VOTE_LIMIT: data.max_vote_examples is not None,
             Feature.PLUGIN: self.plugin is not None,
             Feature.PLUGIN_TRAINER: training.trainer != BUILTIN_TRAINER,

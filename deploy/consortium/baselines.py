@@ -92,9 +92,7 @@ class Baselines:
     ) -> Buffer:
         adapters = {step: self._spec.manifest.decode(each) for step, each in checkpoints.items()}
         sums = self._learner.evaluate(adapters, heldout, partial(self._progress, name))
-        return checkpoints[
-            min(sums, key=lambda step: sums[step].loss_nats(1, self._spec.data.stratum_weights))
-        ]
+        return checkpoints[min(sums, key=lambda step: sums[step].loss_nats(1, self._spec.data.loss_weights))]
 
     def _encode(self, file: Path) -> list[AnyExample]:
         return self._kind.encode(read_records(file, self._spec.data)).examples

@@ -149,7 +149,7 @@ class Consortium:
                 f"{network} cannot vote: no hospital holds out {policy.min_group_records} patients or "
                 "records; use more data or fewer hospitals, or relax the policy with min_group_records=1"
             )
-        if max(strata.values()) < spec.data.min_stratum_records:
+        if spec.data.loss_weights == "equal" and max(strata.values()) < spec.data.min_stratum_records:
             raise InvalidInputError(
                 f"{network} cannot vote: no stratum has {spec.data.min_stratum_records} held-out records "
                 "(data.min_stratum_records); use more data or fewer networks"

@@ -38,7 +38,7 @@ def train(context: TrainingContext) -> Tensors:
     spec = context.spec
     if not spec.data.tags.learns_free_text:
         raise TrainerError(f"the trl trainer supports only tasks on free text, not {spec.data.kind}")
-    if getattr(spec.data, "strata", None) and spec.data.stratum_weights == "equal":
+    if spec.data.loss_weights == "equal":
         raise TrainerError('the trl trainer cannot weight strata: set data.stratum_weights to "examples"')
 
     model = load_model(

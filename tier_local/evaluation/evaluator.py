@@ -4,7 +4,7 @@ Shapes: N test examples, R the test set itself followed by its resamples.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -19,6 +19,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.evaluation.intervals import PatientBootstrap
 from tier_local.evaluation.results import BASE, LOSS, Evaluation, MetricResult, Sample, StratumCount
 from tier_local.kinds.base import AnyKind, Inference
+from tier_local.training.label_offsets import with_offsets
 
 Metric = Callable[[NDArray[Any], NDArray[Any]], float]
 """Computes a number from a model's outputs and the targets, which both have one row per record."""
@@ -46,6 +47,7 @@ class Evaluator:
         kind: The task's kind, or that of an exam for the same base model.
         records: The test set.
         metrics: Metrics to compute besides the kind's, by name.
+        label_offsets: A site's offsets, which are added to every model's logits.
         on_progress: Called with `(stage, done, total)`.
 
     Raises:
@@ -59,15 +61,17 @@ class Evaluator:
         records: Sequence[Record],
         *,
         metrics: Mapping[str, Metric] | None = None,
+        label_offsets: NDArray[np.float64] | None = None,
         on_progress: Callable[[str, int, int], None] = lambda *_: None,
     ) -> None:
         self._spec, self._kind, self._metrics = spec, kind, metrics or {}
         self._on_progress = on_progress
         self._base_by_num_generated: dict[int, _Scores] = {}
-        self._test = kind.encode(records)
+        test = kind.encode(records)
+        self._test = replace(test, examples=with_offsets(test.examples, label_offsets))
         self._strata_N = np.array([example.stratum for example in self._test.examples])
-        # The loss weighs records as a vote does.
-        is_stratified = kind.data.stratum_weights != "examples"
+        # A model for equally frequent strata is judged on such a mix.
+        is_stratified = kind.data.stratum_weights == "equal" and label_offsets is None
         self._cells_N = self._strata_N if is_stratified else np.zeros_like(self._strata_N)
         min_records = kind.data.min_stratum_records if is_stratified else 1
         self._counted = np.flatnonzero(np.bincount(self._cells_N)[self._cells_N] >= min_records)

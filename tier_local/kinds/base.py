@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.data import Data
 from contracts.task.defaults import Settings
 from tier_local.data.layout import Layout
 from tier_local.data.records import InvalidRecordError, Message, Record
@@ -115,11 +114,13 @@ class ExportOptions:
             complete model, into which the adapter is merged.
         revision: The commit of `base` on the Hub.
         rounds: Number of training rounds, for the model card.
+        label_offsets: A site's offset for each label's logit, if the model is for that site's own patients.
     """
 
     base: str | None = None
     revision: str | None = None
     rounds: int | None = None
+    label_offsets: NDArray[np.float64] | None = None
 
 
 @dataclass(frozen=True)
@@ -172,7 +173,6 @@ class TaskKind(ModelLoader[ExampleT]):
     """
 
     example_type: type[ExampleT]
-    data: Data
     model_folder: Path | None
     proportions: ClassVar[tuple[str, ...]] = ()
 

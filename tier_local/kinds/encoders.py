@@ -11,6 +11,7 @@ from typing import Annotated, Any, ClassVar, Literal, TypeVar
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from pydantic import Field
 from torch import Tensor, nn
 from transformers import AutoTokenizer
@@ -25,7 +26,7 @@ from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import MIN_SHARED_RECORDS, TOKEN_BINS
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
-from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
+from tier_local.kinds.layers import HiddenSizes, Mlp, get_mlp_bias, save_onnx
 from tier_local.kinds.metrics import compute_entity_metrics
 from tier_local.kinds.module import (
     IGNORE_INDEX,
@@ -216,6 +217,11 @@ class TokenClassification(_FineTuned[TagOptions]):
         """Return the base model with a new tagging head."""
         return load_encoder(self.model_folder, self._auto_class, self.options.tags)
 
+    def count_labels(self, examples: Sequence[ArrayExample]) -> NDArray[np.int64]:
+        """Count the words with each tag."""
+        tags = np.concatenate([each.target for each in examples])
+        return np.bincount(tags[tags != IGNORE_INDEX], minlength=len(self.options.tags))
+
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
         """Return the mean cross-entropy per word."""
         losses = nn.functional.cross_entropy(outputs.flatten(0, 1), targets.flatten(), reduction="none")
@@ -292,6 +298,10 @@ class EmbeddingClassification(_SequenceClassifier[EmbeddingOptions]):
         """Return the frozen base model with a new MLP."""
         encoder = load_encoder(self.model_folder, "AutoModel")
         return EmbeddingModel(encoder, self.options.hidden_sizes, len(self.labels))
+
+    def get_output_bias(self, model: nn.Module) -> Tensor | None:
+        """Return the last bias of the MLP."""
+        return get_mlp_bias(model)
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export the MLP to ONNX."""

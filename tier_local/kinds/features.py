@@ -2,7 +2,7 @@
 
 import math
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Annotated, Self
@@ -61,6 +61,12 @@ class Scale(SpecModel):
     def bins(self) -> Bins:
         """Bins that are one standard deviation wide."""
         return Bins([self.mean + distance * self.std for distance in range(-2, 3)])
+
+
+def round_shares(counts: Mapping[str, int]) -> dict[str, float]:
+    """Return each label's share of the records, to two significant digits."""
+    total = sum(counts.values())
+    return {label: round_to_two_digits(count / total) for label, count in counts.items()}
 
 
 def round_to_two_digits(value: float) -> float:

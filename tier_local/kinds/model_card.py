@@ -11,6 +11,7 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
 from tier_local.kinds.base import ExportOptions
 
+OFFSETS_FILE = "label_offsets.json"
 _LIMITATIONS = """## Limitations
 
 This is a research model, not a medical device. Its output can look right and be wrong, so a professional
@@ -25,9 +26,16 @@ def escape_markdown(text: str) -> str:
 
 
 def write_model_card(
-    spec: TaskSpec, options: ExportOptions, facts: Mapping[str, str], library: str, usage: str, folder: Path
+    spec: TaskSpec,
+    options: ExportOptions,
+    facts: Mapping[str, str],
+    library: str,
+    usage: str,
+    folder: Path,
+    *,
+    are_offsets_merged: bool = False,
 ) -> None:
-    """Write the `README.md` of an export.
+    """Write the `README.md` of an export, and any offsets that its user must apply.
 
     Args:
         spec: The task.
@@ -36,7 +44,14 @@ def write_model_card(
         library: The library that loads the export.
         usage: Markdown that shows how to load and call the model.
         folder: The export's folder.
+        are_offsets_merged: Whether the weights include `options.label_offsets`.
     """
+    if options.label_offsets is not None and not are_offsets_merged:
+        atomic_write(folder / OFFSETS_FILE, json.dumps(options.label_offsets.tolist()).encode())
+        usage += (
+            f"\n\n`{OFFSETS_FILE}` has one number per label, in the task's order. **Add them to "
+            "the labels' logits or log-probabilities** before the softmax."
+        )
     front_matter, summary = _render_front_matter(spec, library), _render_summary(spec, options, facts)
     card = f"{front_matter}\n{summary}\n## Use\n\n{usage}\n\n{_LIMITATIONS}"
     atomic_write(folder / "README.md", card.encode())
@@ -55,7 +70,12 @@ def _render_front_matter(spec: TaskSpec, library: str) -> str:
 
 def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, str]) -> str:
     rows, rounds = {name: escape_markdown(text) for name, text in facts.items()}, options.rounds
-    if spec.data.labels and spec.data.stratum_weights == "equal":
+    if options.label_offsets is not None:
+        rows["probabilities"] = "assume the frequencies of the labels at one hospital, and reveal them"
+    elif isinstance(shares := spec.data.stratum_weights, dict):
+        mix = ", ".join(f"{escape_markdown(label)} {share:g}" for label, share in shares.items())
+        rows["probabilities"] = f"assume these frequencies of the labels: {mix}"
+    elif spec.data.labels and spec.data.stratum_weights == "equal":
         rows["probabilities"] = "assume equally frequent labels; recalibrate them before use as risks"
     if spec.base_model.source.kind != "none":
         rows["base model"] = f"`{spec.base_model.source}`, digest `{spec.base_model.digest}`"

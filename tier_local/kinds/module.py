@@ -45,6 +45,7 @@ from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
 from tier_local.report import SPEC_FILE
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.module_weights import ModuleWeights
+from tier_local.training.label_offsets import adjust_logits, compute_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.training.task_model import ProgressCallback, TaskModel
 
@@ -66,6 +67,7 @@ class ArrayExample:
     inputs: NDArray[Any]
     target: NDArray[Any]
     stratum: int
+    label_offsets: NDArray[np.float64] | None = None
 
     @property
     def length(self) -> int:
@@ -191,6 +193,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             raise InvalidInputError(f'this {self.data.kind} task needs adapter.method = "full"')
         return ModuleWeights(model)
 
+    def get_output_bias(self, model: nn.Module) -> Tensor | None:
+        """Return the logits' bias, to which an export adds a site's offsets; None puts them in a file."""
+        return None
+
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Write the trained model's files; return the library that loads them, and instructions for use."""
         save_model(model, str(folder / WEIGHTS_FILE))
@@ -263,7 +269,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         if 2 * len(examples) < len(sample.rows):
             raise InvalidInputError(f"most records are not usable: {sample.rejected.most_common(1)[0][0]}")
         model = self.load_model(draft.to_spec(), torch.device("cpu"), None)
-        model.backward(examples[:2], np.ones(2))
+        model.backward(with_offsets(examples[:2], compute_offsets(self, examples)), np.ones(2))
         if (baseline_nats := self.estimate_baseline(examples)) is None:
             baseline_nats = float(torch.cat([losses for *_, losses in model.predict(None, examples)]).mean())
         if not 0.001 < baseline_nats < MAX_LOSS_NATS:
@@ -309,6 +315,9 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Write the files of `save`, the task spec and a model card."""
         adapter = ModuleModel(self, spec, torch.device("cpu")).adapter
         adapter.load(tensors)
+        bias = None if options.label_offsets is None else self.get_output_bias(adapter.module)
+        if bias is not None:
+            bias.data = bias.data + bias.new_tensor(options.label_offsets)
         library, usage = self.save(adapter.module, options, folder)
         if self.model_folder is not None:
             copy_licences(self.model_folder.iterdir(), folder)
@@ -317,7 +326,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         facts = {"kind": data.kind, "inputs": ", ".join(data.inputs) or data.target, "target": data.target}
         if data.labels:
             facts["labels, in the order of the outputs"] = ", ".join(data.labels)
-        write_model_card(spec, options, facts, library, usage, folder)
+        write_model_card(spec, options, facts, library, usage, folder, are_offsets_merged=bias is not None)
 
     def infer(
         self,
@@ -475,7 +484,7 @@ class ModuleModel(TaskModel[ArrayExample]):
         self, batch: Sequence[ArrayExample], loss: Callable[[Tensor, Tensor], Tensor]
     ) -> tuple[Tensor, Tensor]:
         inputs = collate([example.inputs for example in batch]).to(self._device)
-        outputs = self._kind.forward(self.adapter.module, inputs)
+        outputs = adjust_logits(self._kind.forward(self.adapter.module, inputs), batch)
         losses_B = loss(outputs, collate([example.target for example in batch]).to(self._device))
         if losses_B.shape != (len(batch),):
             raise InvalidInputError(

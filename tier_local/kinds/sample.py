@@ -1,7 +1,7 @@
 """The sample of the data from which a `ModuleKind` suggests a draft.
 
-From the data, the draft contains the names of columns, rounded scales, and the labels and categories that
-several patients share.
+From the data, the draft contains the names of columns, rounded scales, the labels and categories that
+several patients share, and the labels' rounded frequencies.
 """
 
 import json
@@ -15,18 +15,15 @@ from pydantic import ValidationError
 
 from contracts.sanitize import describe_validation_error
 from contracts.task.data import ModuleData
-from tier_local.data.cells import merge_spellings, parse_category, parse_cell
+from tier_local.data.cells import match_label, merge_spellings, parse_category, parse_cell
 from tier_local.data.layout import Header
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.features import MIN_SHARED_RECORDS
+from tier_local.kinds.features import MIN_SHARED_RECORDS, round_shares
 from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
 
 _SAMPLE_RECORDS = 2000
-_RARE_LABEL_RATIO = 0.2
-_MIN_RARE_RECORDS = 50
-"""With equal weights and fewer records of a label, one or two held-out patients would decide a vote."""
 _NEGATIVE_LABELS = {"0", "false", "no", "none", "negative", "normal", "benign", "healthy", "absent"}
 _IDENTIFIER = re.compile(r"(^|(?<!concept)[ _])id$", re.IGNORECASE)
 
@@ -39,6 +36,7 @@ class Sample:
     ) -> None:
         self.records, self.rejected = 0, Counter[str]()
         self.patients_by_label: defaultdict[str, set[object]] = defaultdict(set)
+        self.records_by_label = Counter[str]()
         generator, kept = random.Random(0), dict[object, tuple[float, dict[str, Any]]]()
         for row in (row for file in files for row in FieldLayout.detect(file, data, named).read(file)):
             try:
@@ -47,6 +45,7 @@ class Sample:
                 if has_labels:
                     label = fields[data.target] = parse_category(data.target, fields[data.target])
                     self.patients_by_label[label].add(patient)
+                    self.records_by_label[label] += 1
             except InvalidRecordError as error:
                 self.rejected[str(error)] += 1
                 continue
@@ -112,5 +111,7 @@ def select_labels(sample: Sample, target: str) -> dict[str, Any]:
     labels = sorted(counts)
     if len(labels) == 2:
         labels.sort(key=lambda label: (label.casefold() not in _NEGATIVE_LABELS, -counts[label]))
-    has_rare = _MIN_RARE_RECORDS <= min(counts.values()) < _RARE_LABEL_RATIO * max(counts.values())
-    return {"labels": labels, "stratum_weights": "equal" if has_rare else "examples"}
+    records = Counter[object]()
+    for spelling, count in sample.records_by_label.items():
+        records[match_label(spelling, labels)] += count
+    return {"labels": labels, "stratum_weights": round_shares({label: records[label] for label in labels})}

@@ -35,6 +35,8 @@ class TrainingContext:
         examples: Objects with `stratum` and the arrays `inputs` and `target`, or for a causal language
             model `input_ids` and `loss_mask`.
         records: The same records as JSON objects, in the same order, with only the task's columns.
+        label_offsets: Add them to a classifier's logits before the loss, or training erases the labels that
+            the hospital lacks. None if the task has no labels.
         seed: Python's, NumPy's and PyTorch's global generators are already seeded with it.
         learning_rates: Take one optimizer step for each entry, at that learning rate.
         threads: The number of CPU threads, to which PyTorch is already set.
@@ -51,6 +53,7 @@ class TrainingContext:
     parent: Tensors
     examples: Sequence[Any]
     records: Sequence[Mapping[str, Any]]
+    label_offsets: Sequence[float] | None
     seed: int
     learning_rates: Sequence[float]
     threads: int

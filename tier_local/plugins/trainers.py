@@ -111,7 +111,8 @@ def _write_inputs(context: TrainingContext, parent: Tensors) -> dict[str, Any]:
     args = [PLACEHOLDER.sub(lambda found: str(values[found[1]]), each) for each in context.args]
     plain = ("task", "site", "round_index", "seed", "learning_rates", "threads", "attn_implementation")
     return {
-        "context": {name: getattr(context, name) for name in plain} | {"args": args},
+        "context": {name: getattr(context, name) for name in plain}
+        | {"args": args, "label_offsets": context.label_offsets},
         "model_folder": model_folder,
         "device": context.device.type,
         "records_file": records_file,

@@ -87,9 +87,13 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
     if len(examples) < len(JOB_KIND_LABELS):
         return
+    if spec.data.labels and len({each.stratum for each in examples["train"]}) == 1:
+        yield note(
+            "training", "all records have one label, so they cannot teach the model to tell labels apart"
+        )
     min_stratum_records = spec.data.min_stratum_records
     if (
-        spec.data.stratum_weights != "examples"
+        spec.data.loss_weights == "equal"
         and max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records
     ):
         yield note(

@@ -154,7 +154,9 @@ class _Handlers:
         # A round's vote begins when its training is over.
         permit.checkpoints.delete()
         records = permit.records(model.kind, self.cache.records)
-        sums = permit.mechanism.vote(model.learner, adapters.distinct, records.selection, progress)
+        sums = permit.mechanism.vote(
+            model.kind, model.learner, adapters.distinct, records.selection, progress
+        )
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
         vote = results.Vote(
             {

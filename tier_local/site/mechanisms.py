@@ -33,6 +33,7 @@ from tier_local.site.records import Dataset, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import compute_private_statistics, compute_statistics
+from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
 from tier_local.training.task_model import ProgressCallback
 
@@ -85,6 +86,7 @@ class Mechanism(ABC):
     @abstractmethod
     def vote(
         self,
+        kind: AnyKind,
         learner: "AnyLearner",
         adapters: Mapping[str, Tensors],
         selection: Selection,
@@ -154,15 +156,19 @@ class _Plain(Mechanism):
 
     def vote(
         self,
+        kind: AnyKind,
         learner: "AnyLearner",
         adapters: Mapping[str, Tensors],
         selection: Selection,
         progress: ProgressCallback,
     ) -> dict[str, StratumSums]:
-        if not selection.heldout.examples:
+        if not (examples := selection.heldout.examples):
             # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
             return dict.fromkeys(adapters, StratumSums.zeros(len(self._strata)))
-        return learner.evaluate(adapters, selection.heldout.examples, progress, selection.is_pooled)
+        # From the vote's own groups. The training records' counts could be read from the losses, and would
+        # show the label of each patient who joins or withdraws.
+        adjusted = with_offsets(examples, compute_offsets(kind, examples))
+        return learner.evaluate(adapters, adjusted, progress, selection.is_pooled)
 
     def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
         min_records = self._scope.require_policy().min_group_records
@@ -215,6 +221,7 @@ class _Private(Mechanism):
 
     def vote(
         self,
+        kind: AnyKind,
         learner: "AnyLearner",
         adapters: Mapping[str, Tensors],
         selection: Selection,
@@ -224,7 +231,7 @@ class _Private(Mechanism):
         losses_PA = np.zeros((len(patients), len(adapters)))
         if patients:
             examples = [selection.heldout.examples[index] for patient in patients for index in patient]
-            # Separately, so that no adapter can make one patient's loss depend on another.
+            # Separately and without label offsets, so that no patient's loss can depend on another.
             losses = learner.evaluate_per_example(adapters, examples, progress, separately=True)
             sizes = list(map(len, patients))
             for column, name in enumerate(adapters):

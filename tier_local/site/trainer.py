@@ -20,6 +20,7 @@ from tier_local.site.permit import Permit, PermittedRecords
 from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import Dataset
 from tier_local.site.results import Update
+from tier_local.training.label_offsets import compute_offsets
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS
 from tier_local.training.task_model import ProgressCallback
@@ -118,6 +119,7 @@ class Trainer:
         spec, site, steps, kind = self._spec, self._site, self._steps, self._model.kind
         plugin = find_plugin(spec, site.model_cache)
         assert plugin is not None
+        offsets = compute_offsets(kind, self._dataset.examples, mask=True)
         context = TrainingContext(
             task=json.loads(spec.canonical_bytes()),
             args=spec.training.trainer_args,
@@ -127,6 +129,7 @@ class Trainer:
             parent=self._start,
             examples=self._dataset.examples,
             records=[export_record(record, spec.data) for record in self._dataset.records],
+            label_offsets=None if offsets is None else offsets.tolist(),
             # A plugin shuffles anew in every call, so the same seed would repeat the same batches.
             seed=int.from_bytes(hashlib.sha256(f"{self._seed}\n{steps.start}".encode()).digest()[:4]),
             learning_rates=compute_learning_rates(spec.training, self._request.job.round_number, steps),

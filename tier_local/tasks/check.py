@@ -157,7 +157,7 @@ class CheckResult:
             "kept_in_training": 0 if split is None else split.kept_in_training,
             "possible_leaks": 0 if split is None else split.possible_leaks,
             "shared_between_patients": 0 if split is None else split.shared_between_patients,
-            "min_stratum_records": self.data.min_stratum_records,
+            "min_stratum_records": self.data.min_stratum_records if self.data.loss_weights == "equal" else 0,
         }
 
 

@@ -25,6 +25,7 @@ from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind, EncodedDataset, ExportOptions
 from tier_local.tasks.task import Task
+from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.training.task_model import AnyExample
@@ -196,8 +197,9 @@ def _check_training(trial: _Trial) -> str | None:
     if not trial.are_equal(trial.trained, trial.train()):
         return "the same steps gave two results, so a restarted site would too; `nll` must not use chance"
     adapters = {"before": trial.initial, "after": trial.trained}
-    sums = trial.learner.evaluate(adapters, trial.dataset.examples, _ignore)
-    before, after = (sums[name].loss_nats(1, trial.spec.data.stratum_weights) for name in adapters)
+    examples = with_offsets(trial.dataset.examples, compute_offsets(trial.kind, trial.dataset.examples))
+    sums = trial.learner.evaluate(adapters, examples, _ignore)
+    before, after = (sums[name].loss_nats(1, trial.spec.data.loss_weights) for name in adapters)
     if not after < before:
         return f"in {trial.steps} steps, the voters' loss did not fall: from {before:.4g} to {after:.4g}"
     return None

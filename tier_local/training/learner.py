@@ -30,6 +30,7 @@ from tier_local.devices import AttnImplementation, select_device
 from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.training import dp_sgd
 from tier_local.training.adapters.attached import to_numpy
+from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums, clip_losses, compute_training_weights
@@ -100,7 +101,7 @@ class Learner:
         torch.set_num_threads(threads)
         torch.use_deterministic_algorithms(True)
         self.device = device or select_device("auto")
-        self._spec = spec
+        self._kind, self._spec = kind, spec
         self.model = self._load(kind, attn_implementation)
         self._adapter = self.model.adapter
         self._weights_S: NDArray[np.float64] = np.ones(0)
@@ -124,8 +125,10 @@ class Learner:
         An example whose gradient diverges is dropped and training continues, because a failure would reveal
         that such a record exists.
 
+        A classifier's logits are adjusted to the examples' mix of labels, unless they already have offsets.
+
         A task with differential privacy gets DP-SGD instead. It ignores `seed`, never gives the same weights
-        twice, and reports no losses or tokens.
+        twice, counts no labels, and reports no losses or tokens.
 
         Args:
             parent: The adapter to start from.
@@ -170,7 +173,7 @@ class Learner:
 
         Args:
             adapter: The adapter at which to compute the gradient.
-            examples: All training examples, which determine the weights of the strata.
+            examples: All training examples, which determine the labels' offsets and the strata's weights.
             batch: The indices of the batch's examples.
             progress: Called with `(0, 1)` before every micro-batch.
 
@@ -342,7 +345,7 @@ class Learner:
         self, batch: Sequence[AnyExample], check_cancelled: Callable[[], None]
     ) -> tuple[float, int, int]:
         result = self._backward(batch, check_cancelled)
-        # A fixed limit would cancel the extra weight of a batch that holds a rare label.
+        # A fixed limit would cancel the extra weight of a batch that holds a rare stratum.
         max_norm = self._spec.training.max_grad_norm * self._weigh(batch).mean()
         torch.nn.utils.clip_grad_norm_(list(self._adapter.parameters.values()), max_norm)
         return result
@@ -413,7 +416,10 @@ class Learner:
     ) -> list[AnyExample]:
         self._loss_scaler.reset()
         strata_B = np.array([example.stratum for example in examples], dtype=np.int64)
-        self._weights_S = compute_training_weights(strata_B, self._spec.data.stratum_weights)
+        self._weights_S = compute_training_weights(strata_B, self._spec.data.loss_weights)
+        # Through the counts, one patient would change all others' gradients, which ε does not cover.
+        if self._spec.privacy is None and all(each.label_offsets is None for each in examples):
+            examples = with_offsets(examples, compute_offsets(self._kind, examples, mask=True))
         return self.model.prepare_training(examples, needed, round_steps)
 
     def _load(self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None) -> TaskModel[Any]:

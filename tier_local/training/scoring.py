@@ -1,8 +1,8 @@
 """Stratified losses: the sums that a hospital reports, and the loss that its network computes from them.
 
-A hospital clips each record's loss and reports one sum and one count per stratum. Records that it cannot
-report under their stratum without describing too few patients go into one pool. The task's
-``stratum_weights`` says whether strata or examples weigh the same, in that loss and in training.
+A hospital clips each record's loss. If the task's ``loss_weights`` are equal for all strata, it reports one
+sum and one count per stratum, and pools the records of strata with too few patients. Otherwise, as in every
+classification task, it reports a single sum.
 
 Shapes: B records, S strata (in the order of ``contracts.task.data.get_strata``).
 """

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from contracts.task.data import Data
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
 
@@ -33,6 +34,10 @@ class AnyExample(Protocol):
     @property
     def stratum(self) -> int:
         """Index of the record's stratum, which in a classification task is its label."""
+
+    @property
+    def label_offsets(self) -> NDArray[np.float64] | None:
+        """A site's offset for each label, which the model adds to this example's logits."""
 
     @property
     def length(self) -> int:
@@ -114,6 +119,14 @@ class ShardedModel(TaskModel[ExampleT]):
 
 class ModelLoader(ABC, Generic[ExampleT]):
     """The part of a task's kind that training needs."""
+
+    data: Data
+
+    def count_labels(self, examples: Sequence[ExampleT]) -> NDArray[np.int64] | None:
+        """Return how often each of the model's logits is the target; None turns logit adjustment off."""
+        if not self.data.labels:
+            return None
+        return np.bincount([each.stratum for each in examples], minlength=len(self.data.labels))
 
     @abstractmethod
     def load_model(

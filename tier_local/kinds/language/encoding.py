@@ -57,11 +57,13 @@ class Example:
         loss_mask: True for the tokens that count towards the loss, bool `(T,)`. All False in a classification
             task, where the example holds only the prompt.
         stratum: Index of the record's stratum, which in a classification task is its label.
+        label_offsets: A site's offset for each label's logit.
     """
 
     input_ids: NDArray[np.int32]
     loss_mask: NDArray[np.bool_]
     stratum: int
+    label_offsets: NDArray[np.float64] | None = None
 
     @property
     def length(self) -> int:

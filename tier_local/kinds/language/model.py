@@ -21,7 +21,7 @@ from torch.nn.functional import cross_entropy
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import require_language_data
+from contracts.task.data import get_label_shares, require_language_data
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.language.activation_cache import ActivationCache, Groups, group_examples
 from tier_local.kinds.language.encoding import Batch, Encoder, Example, batches_by_length
@@ -29,6 +29,7 @@ from tier_local.kinds.language.objectives import TargetPositions, build_objectiv
 from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.training.adapters import AttachedAdapter, attach
+from tier_local.training.label_offsets import adjust_logits
 from tier_local.training.task_model import ProgressCallback, TaskModel
 
 _EVAL_BATCH_TOKENS = 2048
@@ -62,7 +63,7 @@ class CausalLmModel(TaskModel[Example]):
         attn_implementation: AttnImplementation | None,
     ) -> None:
         self._spec, self.device = spec, device
-        self._objective = build_objective(encoder)
+        self._objective = build_objective(encoder, get_label_shares(spec.data))
         model, self.adapter = self._load(folder, device, attn_implementation)
         self.dtype = model.dtype
         self._model = LanguageModel(model, self.adapter.module)
@@ -111,8 +112,12 @@ class CausalLmModel(TaskModel[Example]):
         leaf_NH = hidden_NH.detach().requires_grad_()
         all_weights_N = torch.from_numpy(weights_B[positions.rows]).to(self.device)
         token_losses = []
-        for chunk_NH, targets_N, weights_N in _chunks(leaf_NH, self._targets(positions), all_weights_N):
-            losses_N = cross_entropy(self._scores(chunk_NH), targets_N, reduction="none")
+        places = torch.from_numpy(positions.rows), torch.from_numpy(positions.positions)
+        chunks = _chunks(leaf_NH, self._targets(positions), all_weights_N, *places)
+        for chunk_NH, targets_N, weights_N, rows_N, positions_N in chunks:
+            rows = [batch[row] for row in rows_N.tolist()]
+            scores = self._objective.adjust(self._scores(chunk_NH), rows, positions_N.tolist())
+            losses_N = cross_entropy(scores, targets_N, reduction="none")
             (losses_N * weights_N).sum().backward()  # type: ignore[no-untyped-call]
             token_losses.append(losses_N.detach().double().cpu().numpy())
         hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
@@ -127,16 +132,15 @@ class CausalLmModel(TaskModel[Example]):
         separately: bool,
     ) -> dict[str, NDArray[np.float64]]:
         """Return each adapter's loss for every example."""
-        strata_B = np.array([example.stratum for example in examples])
         totals = self._run(adapters, examples, progress, separately=separately)
-        return {name: accumulator.per_example(strata_B) for name, accumulator in totals.items()}
+        return {name: accumulator.per_example(examples) for name, accumulator in totals.items()}
 
     def classify(
         self, adapter: Tensors | None, examples: Sequence[Example], progress: ProgressCallback
     ) -> NDArray[np.float64]:
         """Return the log-probabilities of a classification task's labels, `(B, S)`."""
         (accumulator,) = self._run({"model": adapter}, examples, progress, separately=False).values()
-        return torch.from_numpy(accumulator.score_labels(len(examples))).log_softmax(dim=1).numpy()
+        return accumulator.score_labels(examples)
 
     def _run(
         self,
@@ -278,20 +282,19 @@ class _LossAccumulator:
         np.add.at(self._nats, rows_N, losses_N)
         np.add.at(self._tokens, rows_N, 1)
 
-    def score_labels(self, examples: int) -> NDArray[np.float64]:
-        """Return the labels' unnormalized log-probabilities, `(B, S)`."""
+    def score_labels(self, examples: Sequence[Example]) -> NDArray[np.float64]:
+        """Return the labels' log-probabilities, with the examples' offsets, `(B, S)`."""
         if self.label_logits:
-            return np.stack([self.label_logits[row] for row in range(examples)])
-        return -self._nats.reshape(examples, -1)
+            scores_BS = np.stack([self.label_logits[row] for row in range(len(examples))])
+        else:
+            scores_BS = -self._nats.reshape(len(examples), -1)
+        return adjust_logits(torch.from_numpy(scores_BS), examples).log_softmax(dim=1).numpy()
 
-    def per_example(self, strata: NDArray[np.int64]) -> NDArray[np.float64]:
-        """Reduce rows to examples. With one row per label, take a softmax over the rows' scores."""
-        if len(self._nats) == len(strata):
+    def per_example(self, examples: Sequence[Example]) -> NDArray[np.float64]:
+        """Return each example's mean loss per token, or else the cross-entropy over its labels."""
+        if not self.label_logits and len(self._nats) == len(examples):
             return self._nats / self._tokens
-        scores_BS = self.score_labels(len(strata))
-        best_B1 = scores_BS.max(axis=1, keepdims=True)
-        total_B: NDArray[np.float64] = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
-        return total_B - scores_BS[np.arange(len(strata)), strata]
+        return -self.score_labels(examples)[np.arange(len(examples)), [each.stratum for each in examples]]
 
 
 def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:

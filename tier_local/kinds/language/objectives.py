@@ -7,8 +7,9 @@ prompt followed by that label) by its summed log-probability.
 Shapes: B batch size, T sequence length, N target positions, V vocabulary size, S labels.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import torch
@@ -16,6 +17,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from tier_local.kinds.language.encoding import Batch, Encoder, Example
+from tier_local.training.label_offsets import MASKED, adjust_logits
 
 
 @dataclass(frozen=True, eq=False)
@@ -38,10 +40,19 @@ class NextTokenObjective:
 
     Args:
         label_token_ids: Token ids of each label in a classification task; empty in a chat task.
+        label_shares: The task's mix of labels. Default: equal.
     """
 
-    def __init__(self, label_token_ids: Sequence[Sequence[int]] = ()) -> None:
+    def __init__(
+        self, label_token_ids: Sequence[Sequence[int]] = (), label_shares: Sequence[float] | None = None
+    ) -> None:
         self._label_token_ids = label_token_ids
+        self._shares_S = np.array(label_shares or [1.0] * len(label_token_ids))
+        self._branches: defaultdict[tuple[int, ...], list[tuple[int, int]]] = defaultdict(list)
+        """For each prefix of a label's tokens: the labels that continue it, each with its next token."""
+        for label, tokens in enumerate(label_token_ids):
+            for length, token in enumerate(tokens):
+                self._branches[tuple(tokens[:length])].append((label, token))
         self.scored_tokens: Tensor | None = None
         """The ids of the tokens whose logits enter the loss, or None for the whole vocabulary."""
 
@@ -69,6 +80,26 @@ class NextTokenObjective:
         """Return the `(N, vocabulary)` logits as float32; next-token loss uses the whole vocabulary."""
         return logits_NV.float()
 
+    def adjust(self, scores: Tensor, rows: Sequence[Example], positions: Sequence[int]) -> Tensor:
+        """Add label offsets to the result of `select_logits` in training, given each row and position.
+
+        Where labels branch, a token gets the joint offset of the labels that it leads to. Along a label's
+        tokens, these add up to the label's own offset and a constant.
+        """
+        if rows[0].label_offsets is None:
+            return scores
+        offsets_NV = np.zeros(scores.shape, dtype=np.float32)
+        for offsets_V, row, position in zip(offsets_NV, rows, positions, strict=True):
+            assert row.label_offsets is not None
+            prefix = row.input_ids[row.loss_mask.argmax() : position + 1]
+            labels, next_tokens = np.array(self._branches[tuple(prefix.tolist())]).T
+            tokens, branches = np.unique(next_tokens, return_inverse=True)
+            public = np.bincount(branches, self._shares_S[labels])
+            local = np.bincount(branches, self._shares_S[labels] * np.exp(row.label_offsets[labels]))
+            ratios = (local / local.sum()) / (public / public.sum())
+            offsets_V[tokens] = np.log(ratios, out=np.full(len(tokens), MASKED), where=ratios > 0)
+        return scores + torch.from_numpy(offsets_NV).to(scores.device)
+
 
 class ClassificationObjective(NextTokenObjective):
     """Cross-entropy over single-token labels, predicted at the last position of the prompt.
@@ -95,16 +126,20 @@ class ClassificationObjective(NextTokenObjective):
         """
         return logits_NV[:, self.scored_tokens.to(logits_NV.device)].double()
 
+    def adjust(self, scores: Tensor, rows: Sequence[Example], positions: Sequence[int]) -> Tensor:
+        """Add each row's offsets to its labels' logits."""
+        return adjust_logits(scores, rows)
 
-def build_objective(encoder: Encoder) -> NextTokenObjective:
+
+def build_objective(encoder: Encoder, label_shares: Sequence[float] | None = None) -> NextTokenObjective:
     """Return `ClassificationObjective` if all labels are single tokens, else `NextTokenObjective`."""
     if encoder.label_token_ids and all(len(completion) == 1 for completion in encoder.label_token_ids):
         return ClassificationObjective([completion[0] for completion in encoder.label_token_ids])
-    return NextTokenObjective(encoder.label_token_ids)
+    return NextTokenObjective(encoder.label_token_ids, label_shares)
 
 
 def _append_completion(prompt: Example, completion: Sequence[int]) -> Example:
     loss_mask = np.zeros(len(prompt.input_ids) + len(completion), dtype=np.bool_)
     loss_mask[len(prompt.input_ids) :] = True
     input_ids = np.concatenate([prompt.input_ids, np.array(completion, dtype=np.int32)])
-    return Example(input_ids, loss_mask, prompt.stratum)
+    return replace(prompt, input_ids=input_ids, loss_mask=loss_mask)

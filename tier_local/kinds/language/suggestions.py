@@ -1,7 +1,7 @@
 """Draft settings for a causal language model, from its size and a sample of the data.
 
-From the data they contain only a shared system prompt and the names of labels and strata, and only names that
-several records share: a value that occurs once could be a patient's name.
+From the data they contain only a shared system prompt, the labels' rounded frequencies, and the names of
+labels and strata that several records share: a value that occurs once could be a patient's name.
 """
 
 import math
@@ -22,6 +22,7 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import DraftRequest
+from tier_local.kinds.features import round_shares
 from tier_local.kinds.language.chat_templates import split_reasoning
 from tier_local.kinds.language.inspection import UNLIMITED_TOKENS, RecordInspector
 from tier_local.kinds.language.layouts import Conversation, ConversationLayout
@@ -241,7 +242,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
         )
-    hint, counts = "", [stats.completions[label] for label in labels]
+    hint, counts = "", merge_spellings(stats.completions)
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."
     elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
@@ -254,5 +255,5 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
         system=stats.system or None,
         prompt="{text}" + hint,
         labels=labels,
-        stratum_weights="already_equal" if 2 * min(counts) >= max(counts) else "equal",
+        stratum_weights=round_shares({label: counts[label] for label in labels}),
     )

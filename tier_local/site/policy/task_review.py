@@ -58,8 +58,8 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ("Trains", _describe_adapter(spec)),
     ]
     rows += data.describe()
-    if len(get_strata(data)) > 1 and data.stratum_weights == "equal":
-        rows.append(("Weights", "each label or stratum weighs the same, so records of a rare one count more"))
+    if data.loss_weights == "equal":
+        rows.append(("Weights", "each stratum weighs the same, so records of a rare one count more"))
     if spec.plugin is not None:
         rows.append(("Plugin", f"{spec.plugin}, which needs an approval of its own"))
     if training.trainer_args:
@@ -83,8 +83,10 @@ def describe_task(spec: TaskSpec) -> list[str]:
         (
             "Sends",
             f"to your network's server: {sent} of {values:,} numbers per round, "
-            f"and for each vote your held-out losses, summed in up to {len(get_strata(data))} strata "
-            "and a pool",
+            "and for each vote the sum of your held-out losses"
+            + (
+                f" in up to {len(get_strata(data))} strata and a pool" if data.loss_weights == "equal" else ""
+            ),
         ),
         ("Statistics", "rounded counts by label and feature, for the hub, if your policy lists that use"),
     ]

@@ -8,6 +8,7 @@ every difference of sums from any two votes on the same adapter, is then made of
 * The other members are never regrouped: old group minus new group would be the missing record.
 * New records wait until there are enough of them for a group.
 * If records name their patient, a group has at most one of each, so that it is never a single person.
+* Labels play no part. Only a task that weighs its strata equally groups and reports records by stratum.
 
 The groups are stored in the hospital's consent ledger (`consent`), as keyed hashes.
 """
@@ -17,7 +18,7 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
-from contracts.task.data import Data
+from contracts.task.data import Data, get_strata
 from tier_local.data.records import Record
 from tier_local.site.policy.consent import ConsentLedger
 
@@ -38,8 +39,7 @@ def select_records(
         min_records: Minimum group size. With 1 there is nothing to hide, and no groups are stored.
 
     Returns:
-        For each chosen index in `records`, whether its group mixes strata (named subsets of records, such as
-            specialties). Such losses are reported in one pooled sum instead of under their stratum.
+        For each chosen index in `records`, whether its loss goes into the pool instead of its stratum's sum.
             Of identical records only the first is used.
     """
     if min_records == 1:
@@ -49,7 +49,8 @@ def select_records(
     indices: dict[bytes, int] = {}
     for index, record in enumerate(records):
         indices.setdefault(ledger.keyed_hash(_content(record, data)), index)
-    strata = {member: records[index].stratum for member, index in indices.items()}
+    is_stratified = data.loss_weights == "equal"
+    strata = {member: records[index].stratum if is_stratified else 0 for member, index in indices.items()}
     groups = ledger.vote_groups(min_records)
     grouped = {member for group in groups for member in group}
     patients = {member: records[index].patient or member for member, index in indices.items()}
@@ -58,29 +59,33 @@ def select_records(
     for member in sorted(patients):
         if patients[member] not in represented:
             waiting[patients[member]].append(member)
-    new_groups = _form_groups(_pick_one_each(waiting.values(), strata, data), min_records)
+    new_groups = _form_groups(_pick_one_each(waiting.values(), strata), min_records)
     ledger.add_vote_groups(min_records, new_groups)
     complete = [group for group in (*groups, *new_groups) if all(member in indices for member in group)]
+    # A secret order, in which a limited vote favors neither old records nor new ones.
+    complete.sort(key=lambda group: ledger.keyed_hash(b"".join(group)))
     return _select_groups([[indices[member] for member in group] for group in complete], records, data)
 
 
 def _select_groups(groups: Sequence[Sequence[int]], records: Sequence[Record], data: Data) -> dict[int, bool]:
-    """Take whole groups until `max_vote_examples` is reached, from each stratum according to its weight."""
-    sizes = Counter(frozenset(records[index].stratum for index in group) for group in groups)
+    """Take whole groups until `max_vote_examples` is reached: in order, or evenly from equal strata."""
+    limit, selected = data.max_vote_examples or len(records), dict[int, bool]()
+    if data.loss_weights == "examples":
+        for group in groups:
+            if len(selected) < limit:
+                selected |= dict.fromkeys(group, len(get_strata(data)) > 1)
+        return dict(sorted(selected.items()))
     taken = Counter[frozenset[int]]()
     ranked = []
     for group in groups:
         strata = frozenset(records[index].stratum for index in group)
         # Strata take turns. A turn gives a stratum enough records to count in the loss.
-        turn: float = taken[strata] // data.min_stratum_records
-        if data.stratum_weights == "examples":
-            turn /= sizes[strata]
+        turn = taken[strata] // data.min_stratum_records
         taken[strata] += len(group)
         ranked.append((turn, sorted(strata), group))
-    selected: dict[int, bool] = {}
     for turn, group_strata, group in sorted(ranked, key=lambda each: each[:2]):
         # Every stratum gets its first turn, or a proposal could harm the last ones unnoticed.
-        if turn > 0 and data.max_vote_examples is not None and len(selected) >= data.max_vote_examples:
+        if turn > 0 and len(selected) >= limit:
             break
         selected |= dict.fromkeys(group, len(group_strata) > 1)
     return dict(sorted(selected.items()))
@@ -94,15 +99,11 @@ def _content(record: Record, data: Data) -> bytes:
     return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()
 
 
-def _pick_one_each(
-    patients: Iterable[Sequence[bytes]], strata: Mapping[bytes, int], data: Data
-) -> dict[bytes, int]:
+def _pick_one_each(patients: Iterable[Sequence[bytes]], strata: Mapping[bytes, int]) -> dict[bytes, int]:
     """Pick one of each patient's records, which are in a secret order, and return them with their strata."""
     picked, taken = {}, Counter[int]()
     for members in sorted(patients, key=lambda members: len({strata[each] for each in members})):
-        # Equal weights need records of every stratum. Otherwise, any preference would bias the vote.
-        is_balanced = data.stratum_weights != "examples"
-        member = min(members, key=lambda each: taken[strata[each]]) if is_balanced else members[0]
+        member = min(members, key=lambda each: taken[strata[each]])
         picked[member] = strata[member]
         taken[strata[member]] += 1
     return picked
@@ -116,7 +117,7 @@ def _form_groups(strata: Mapping[bytes, int], min_records: int) -> list[list[byt
         by_stratum[strata[member]].append(member)
     groups = [group for members in by_stratum.values() for group in _split(members, min_records)]
     pool = sorted(each for members in by_stratum.values() if len(members) < min_records for each in members)
-    # A pool that is too small waits. Filling it from a large stratum would reveal a rare label.
+    # A pool that is too small waits. Filling it from a large stratum would reveal a rare one.
     return groups + _split(pool, min_records)
 
 

@@ -164,5 +164,5 @@ def test_bad_input_leaves_nothing_behind(world: LocalWorld, tmp_path: Path, opti
 
 
 def test_network_that_could_not_vote_is_rejected_before_training(world: LocalWorld, tmp_path: Path) -> None:
-    assert invoke(world, tmp_path, data=draft()["data"] | {"min_stratum_records": 99}) == ExitCode.BAD_INPUT
+    assert invoke(world, tmp_path, "--policy=min_group_records=99") == ExitCode.BAD_INPUT
     assert not (tmp_path / "out").exists()

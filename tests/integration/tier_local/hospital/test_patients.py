@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.task.data import ChoicesData
+from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.collegium.machine.test_backup import run
 from tests.support.local_world import run as run_process
@@ -131,8 +131,8 @@ def test_opt_out_list_is_refused_if_it_could_have_no_effect(home: Path, task: Pa
     run(*command, exit_code=2)
 
 
-def test_vote_keeps_a_rare_label_of_patients_with_many_records(tmp_path: Path) -> None:
-    data = ChoicesData(kind="choices", labels=("common", "rare"), max_tokens=64)
+def test_vote_keeps_a_rare_stratum_of_patients_with_many_records(tmp_path: Path) -> None:
+    data = ChatData(kind="chat", strata=("common", "rare"), max_tokens=64)
     records = [
         Record(
             (Message(role="user", content=f"{patient} {note}"),),

@@ -83,7 +83,7 @@ def test_the_adapter_is_the_whole_state(build: Callable[[], nn.Module]) -> None:
     assert not any(np.array_equal(trained[name], one.parent[name]) for name in trained if "running" in name)
 
 
-def test_one_setting_weighs_rare_labels_in_training_and_votes() -> None:
+def test_the_task_decides_whether_the_model_takes_labels_as_equally_frequent() -> None:
     equal, plain = (Experiment(lambda: nn.Linear(8, 2), 0.03, each) for each in ("equal", "examples"))
     balanced, calibrated = equal.train(), plain.train()
     assert equal.vote(balanced, "equal") < equal.vote(equal.parent, "equal") < equal.vote(calibrated, "equal")

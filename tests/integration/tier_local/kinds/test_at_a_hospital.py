@@ -40,7 +40,7 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     listed = {each["name"]: (each["patients"], each["tasks"]) for each in site.run("datasets")["datasets"]}
     assert listed == {"glucose": (60, [series.spec.digest]), "stays": (200, [table.spec.digest])}
     assert 160 < decode_success(site.request(table, "train")).records < 200
-    assert sum(decode_success(site.request(table, "evaluate")).sums[PARENT].records) >= 10
+    assert decode_success(site.request(table, "evaluate")).sums[PARENT].pooled_records >= 10
     assert not any(b"P0-" in file.read_bytes() for file in site.home.rglob("*") if file.is_file())
 
     patients = [f"P0-{number}" for number in range(10)]
@@ -94,21 +94,9 @@ def test_patients_with_the_same_row_are_told_apart(site: Site, table: DraftedTas
     run("check", table.file, anonymous, "--out", tmp_path / "out", exit_code=2)
 
 
-@pytest.mark.parametrize(("weights", "low", "high"), [("examples", 0, 0.4), ("equal", 0.45, 0.55)])
-def test_a_vote_has_the_tasks_mix_of_labels(
-    site: Site, tmp_path: Path, weights: str, low: float, high: float
-) -> None:
-    rows = [row | {"patient_id": n % 1000} for n, row in enumerate(make_table(5000, prevalence=0.2))]
-    site.join(
-        task := DraftedTask(tmp_path, "tabular-classification", rows, data={"stratum_weights": weights})
-    )
-    no, yes = decode_success(site.request(task, "evaluate")).sums[PARENT].records
-    assert low < yes / (no + yes) < high
-
-
 def test_another_export_of_a_table_keeps_its_vote_groups(site: Site, table: DraftedTask) -> None:
     def count_voted() -> int:
-        return sum(decode_success(site.request(table, "evaluate")).sums[PARENT].records)
+        return decode_success(site.request(table, "evaluate")).sums[PARENT].pooled_records
 
     site.join(table, rows=(rows := make_table(400)))
     before = count_voted()

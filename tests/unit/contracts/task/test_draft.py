@@ -31,7 +31,7 @@ def test_recommended_settings_follow_the_hospitals_size() -> None:
         training = spec.training
         return training.batch_size, training.steps, training.inner_rounds, spec.data.max_vote_examples
 
-    assert list(map(describe, (20, 400, 50_000))) == [(10, 10, 1, 64), (10, 80, 4, 80), (16, 1000, 10, 1024)]
+    assert list(map(describe, (20, 400, 50_000))) == [(10, 10, 1, 64), (10, 80, 4, 64), (16, 1000, 10, 256)]
 
 
 @pytest.mark.parametrize(("tokens", "size"), [(64, 4), (512, 2), (8192, 1)])

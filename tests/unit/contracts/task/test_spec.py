@@ -13,10 +13,10 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Ia3, Lora, PTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.compression import NoCompression, QuantizedDelta
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChatData, ChoicesData, get_label_shares
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import Schedule, Training
-from tests.support.task_specs import document
+from tests.support.task_specs import document, task_spec
 
 SPEC = document()
 RULES = get_args(get_args(AggregationRule)[0])
@@ -234,3 +234,12 @@ def test_oversized_or_invalid_json_is_rejected() -> None:
     for data in (b"", b"{", b"[]", b"\xff\xfe"):
         with pytest.raises(InvalidTaskSpecError):
             TaskSpec.parse(data)
+
+
+@pytest.mark.parametrize("shares", [{"a": 1}, {"a": 0.5, "b": 0.4, "c": 0.1}, {"a": 1, "b": 0}])
+def test_each_label_needs_a_positive_share(shares: dict[str, float]) -> None:
+    data = {"kind": "choices", "labels": ["a", "b"], "max_tokens": 8}
+    spec = task_spec(data=data | {"stratum_weights": {"b": 1, "a": 0.25}})
+    assert get_label_shares(spec.data) == (0.2, 0.8)
+    with pytest.raises(InvalidTaskSpecError, match="stratum_weights"):
+        task_spec(data=data | {"stratum_weights": shares})

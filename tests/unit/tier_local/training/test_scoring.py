@@ -51,7 +51,6 @@ def test_training_weights_match_the_vote() -> None:
     strata = np.repeat([0, 1, 2], [99, 10, 1])
     totals = np.bincount(strata) * compute_training_weights(strata, "equal")
     assert totals == pytest.approx([50, 50, 10])
-    for weights in ("already_equal", "examples"):
-        assert compute_training_weights(strata, weights).tolist() == [1, 1, 1]
-    assert sums([100.0, 6.0], [100, 2]).loss_nats(1, "already_equal") == 2
+    assert compute_training_weights(strata, "examples").tolist() == [1, 1, 1]
+    assert sums([100.0, 6.0], [100, 2]).loss_nats(1, "equal") == 2
     assert sums([100.0, 6.0], [100, 2]).loss_nats(1, "examples") == 106 / 102

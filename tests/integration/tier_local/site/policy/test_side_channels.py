@@ -35,6 +35,7 @@ from tier_local.site import handlers
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.settings import SiteFile
+from tier_local.training.label_offsets import with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.transfers import publish_chunks
@@ -126,7 +127,7 @@ def line(text: str, label: str = "a") -> str:
 
 
 def make_records(*texts: str) -> list[Record]:
-    return [Record((Message(role="user", content=text),), 0) for text in texts]
+    return [Record((Message(role="user", content=text),), int(text[-1] == "y")) for text in texts]
 
 
 def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task: Task) -> None:
@@ -150,6 +151,7 @@ def test_overflowing_record_contributes_nothing_and_training_continues(task: Tas
     spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
     learner = Learner(load_kind(spec.data, task.model_folder), spec, 1)
     examples = task.encoder.encode(make_records("mnopm", "mnopx", "mnopy", f"mnop{TRIGGER}")).examples
+    examples = with_offsets(examples, np.zeros(2))
     without, with_it = (
         learner.train(trap, some, "s", 1, lambda *_: None) for some in (examples[:-1], examples)
     )
@@ -187,27 +189,36 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
     assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
 
 
-def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path: Path) -> None:
+def test_a_single_record_with_a_rare_label_counts_in_the_sum_of_all(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
-    sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    one, other = (
-        decode_success(send_request(site, spec, task.initial_adapter, "evaluate")) for site in sites
-    )
-    assert one == other
+    site = make_site(tmp_path, task, line("mnopx", "c"))
+    sums = decode_success(send_request(site, spec, task.initial_adapter, "evaluate")).sums[PARENT]
+    assert (sums.records, sums.pooled_records) == ((0, 0, 0), 21)
+
+
+def test_a_vote_reveals_nothing_about_the_training_labels(task: Task, tmp_path: Path) -> None:
+    site = make_site(tmp_path, task)
+    before = decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate"))
+    (site.data_folder / "train.jsonl").write_text(f"{line('mnopx')}\n" * 20)
+    assert decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate")) == before
 
 
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
     counts = [
-        decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
+        decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate"))
+        .sums[PARENT]
+        .pooled_records
     ]
     with consent.open_ledger(tmp_path / "state") as ledger:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
         ledger.withdraw(ledger.hash_records([first]), 1)
     counts.append(
-        decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
+        decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate"))
+        .sums[PARENT]
+        .pooled_records
     )
-    assert counts == [(10, 10), (5, 10)]
+    assert counts == [20, 15]
 
 
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from contracts.task.data import ChoicesData
+from contracts.task.data import ChatData, ChoicesData, Data
 from tier_local.data.records import Message, Record
 from tier_local.site.policy import consent
 from tier_local.site.policy.vote_groups import select_records
 
-DATA = ChoicesData(kind="choices", labels=tuple("abcdefgh"), max_tokens=8)
+DATA = ChatData(kind="chat", strata=tuple("abcdefgh"), max_tokens=8)
+LABELLED = ChoicesData(kind="choices", labels=tuple("abcdefgh"), max_tokens=8)
 MIN_RECORDS = 5
 POOL = -1
 
@@ -25,10 +26,10 @@ def make_records(*counts: int) -> list[Record]:
     return [record(f"{stratum} {n}", stratum) for stratum, count in enumerate(counts) for n in range(count)]
 
 
-def vote_cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
+def vote_cells(folder: Path, records: list[Record], data: Data = DATA) -> dict[int, set[Record]]:
     """Return the records behind each sum of a vote. Reopens the ledger, as a restarted site does."""
     with consent.open_ledger(folder) as ledger:
-        selected = select_records(ledger, records, DATA, MIN_RECORDS)
+        selected = select_records(ledger, records, data, MIN_RECORDS)
     found: dict[int, set[Record]] = {}
     for index, is_pooled in selected.items():
         found.setdefault(POOL if is_pooled else records[index].stratum, set()).add(records[index])
@@ -62,10 +63,11 @@ def test_new_records_wait_for_a_full_group_and_duplicates_count_once(tmp_path: P
     assert len(vote_cells(tmp_path, make_records(15))[0]) == 15
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("data", [DATA, LABELLED], ids=["strata", "labels"])
+def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed: int, data: Data) -> None:
     draw, records = random.Random(seed), make_records(30, 12, 6, 4, 3, 1)
-    votes = [vote_cells(tmp_path, records)]
+    votes = [vote_cells(tmp_path, records, data)]
     for number in range(20):
         changed = records.pop(draw.randrange(len(records)))
         text = changed.messages[0].content
@@ -74,10 +76,10 @@ def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed:
                 [],
                 [changed, record(f"new {number}", draw.randrange(8))],
                 [record(text + " ", changed.stratum)],
-                [record(text, (changed.stratum + 1) % 8)],
+                [record(text if data.labels else f"{text}.", (changed.stratum + 1) % 8)],
             ]
         )
-        votes.append(vote_cells(tmp_path, records))
+        votes.append(vote_cells(tmp_path, records, data))
     sums = [each for vote in votes for each in (*vote.values(), set().union(*vote.values()))]
     for one, other in combinations([set(), *sums], 2):
         assert not 0 < len(one - other) < MIN_RECORDS
@@ -109,3 +111,20 @@ def test_limit_leaves_out_no_stratum(tmp_path: Path) -> None:
     with consent.open_ledger(tmp_path) as ledger:
         selected = select_records(ledger, records, data, MIN_RECORDS)
     assert Counter(records[index].stratum for index in selected) == dict.fromkeys(range(8), MIN_RECORDS)
+
+
+@pytest.mark.parametrize("counts", [(36, 1), (36, 4), (10, 10), (4, 1), (7,)])
+def test_every_label_counts_and_none_has_its_own_sum(tmp_path: Path, counts: tuple[int, ...]) -> None:
+    records = make_records(*counts)
+    assert vote_cells(tmp_path, records, LABELLED) == {POOL: set(records)}
+
+
+def test_limited_vote_takes_a_rare_label_as_often_as_a_common_one(tmp_path: Path) -> None:
+    data, taken = LABELLED.model_copy(update={"max_vote_examples": 10}), Counter[int]()
+    (tmp_path / consent.KEY_FILE).write_bytes(bytes(32))
+    with consent.open_ledger(tmp_path) as ledger:
+        for trial in range(60):
+            records = [record(f"{trial} {n}", (n < 3) + (n < 8)) for n in range(40)]
+            taken.update(records[at].stratum for at in select_records(ledger, records, data, MIN_RECORDS))
+    rates = [taken[label] / (60 * count) for label, count in enumerate((32, 5, 3))]
+    assert rates == pytest.approx([0.25] * 3, abs=0.1)

@@ -1,0 +1,68 @@
+"""Logit adjustment (arXiv:2007.07314), so that a site does not erase the labels that it lacks. See ADR 0103.
+
+The shared model predicts for the task's public mix of labels. A site adds offsets to the logits, which turn
+that mix into its own. The weights then need not learn the difference.
+
+Shapes: B examples, S labels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.task.data import get_label_shares
+from tier_local.errors import InvalidInputError
+from tier_local.training.task_model import AnyExample, ExampleT, ModelLoader
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+MASKED = -1e4
+"""Gives a probability of exactly 0. Unlike -inf, it keeps a loss finite that multiplies by one-hot labels."""
+_PSEUDOCOUNT = 0.5
+
+
+def compute_offsets(
+    kind: ModelLoader[Any], examples: Sequence[AnyExample], *, mask: bool = False
+) -> NDArray[np.float64] | None:
+    """Return the log of each label's observed over its expected count, `(S,)`; None if there are no labels.
+
+    If the task states no mix of labels, only the absent ones get an offset.
+
+    Args:
+        kind: The task's kind.
+        examples: A site's examples.
+        mask: Leave absent labels out of the softmax, as training must: Adam scales up the smallest gradient.
+            Otherwise they become unlikely but stay possible, so a new patient with one has a finite loss.
+    """
+    if (counts_S := kind.count_labels(examples)) is None:
+        return None
+    if (shares := get_label_shares(kind.data)) is None:
+        expected_S = np.where(counts_S > 0, counts_S, counts_S.mean())
+    else:
+        expected_S = counts_S.sum() * np.array(shares)
+    offsets_S = np.log((counts_S + _PSEUDOCOUNT) / (expected_S + _PSEUDOCOUNT))
+    return np.where(mask & (counts_S == 0), MASKED, offsets_S)
+
+
+def with_offsets(examples: Sequence[ExampleT], offsets_S: NDArray[np.float64] | None) -> list[ExampleT]:
+    """Return examples whose losses and predictions include the offsets. None leaves them as they are."""
+    if offsets_S is None:
+        return list(examples)
+    return [replace(each, label_offsets=offsets_S) for each in examples]  # type: ignore[type-var]
+
+
+def adjust_logits(logits: Tensor, examples: Sequence[AnyExample]) -> Tensor:
+    """Add the examples' offsets to their logits, `(B, ..., S)`. Either all or none of them have offsets."""
+    offsets = [each.label_offsets for each in examples if each.label_offsets is not None]
+    if not offsets:
+        return logits
+    if logits.ndim < 2 or logits.shape[-1] != len(offsets[0]):
+        raise InvalidInputError("a classifier's outputs must have one logit per label in the last dimension")
+    shape = len(examples), *[1] * (logits.ndim - 2), logits.shape[-1]
+    return logits + logits.new_tensor(np.stack(offsets)).reshape(shape)
