@@ -77,7 +77,11 @@ def format_heading(task: int, block: int, block_time_unix_s: int) -> str:
 
 def _print_result(verdict: Verdict, console: Console) -> None:
     numbered = enumerate(verdict.rounds, start=1)
-    models = {number: view.aggregate_digest for number, view in numbered if view.phase is Phase.FINAL}
+    models = {
+        number: view.aggregate_digest
+        for number, view in numbered
+        if view.phase is Phase.FINAL and not view.is_voided
+    }
     if models:
         print_line(console, "the model after each final round, by its file's SHA-256:")
     for number, digest in models.items():

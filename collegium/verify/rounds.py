@@ -1,7 +1,8 @@
 """Replays one round from its nodes' messages and computes the view that the Lens contract must report."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 
 from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
@@ -48,7 +49,6 @@ class RoundChecks:
 
     Args:
         request: The event that opened the round.
-        balances: The points of each participating node's group at that time.
         terms: The task's terms.
         facts: The on-chain data.
         log: The cursor over the events.
@@ -60,7 +60,6 @@ class RoundChecks:
     def __init__(
         self,
         request: RoundRequested,
-        balances: Mapping[str, int],
         terms: Terms,
         facts: TaskFacts,
         log: EventLog,
@@ -69,7 +68,6 @@ class RoundChecks:
         compare: Comparison,
     ) -> None:
         self._task, self._number = request.task, request.round
-        self._balances = balances
         self._terms = terms
         self._facts = facts
         self._log = log
@@ -109,6 +107,12 @@ class RoundChecks:
         """
         voters = {node for nodes in self._proven.values() for node in nodes} & {*self.view.voters}
         return settlement.is_majority(len(voters), len(self.view.voters))
+
+    @property
+    def is_stagnant(self) -> bool:
+        """Whether the round, once it is final or rejected, counts towards early stopping."""
+        attested = [(a.aggregate_digest, a.score_micronats) for a in self.view.attestations if a.attested]
+        return settlement.is_stagnant(attested, len(self.view.voters), self._terms.min_improvement_micronats)
 
     # Messages from nodes
 
@@ -222,18 +226,16 @@ class RoundChecks:
         if view.phase is Phase.REQUESTED:
             event = self._log.peek()
             if is_seed_missed(self._facts, view.seed_block, self._log.block, event, is_late=is_late):
-                self.abort()
+                self.abort(view.parent_digest)
             else:
                 self._draw()
             return
         if not is_late:
             fact = f"the nodes whose {_MESSAGES[view.phase][1]} is missing when the phase ends early"
             self._assert_equal(fact, (), self._awaited())
-        submitted_count = len(self._submitted(view.phase))
-        drawn = view.voters if view.phase >= Phase.COMMITTING else view.proposers
         if view.phase is Phase.ATTESTING:
             self._end_attesting()
-        elif not settlement.is_majority(submitted_count, len(drawn)):
+        elif not self._has_quorum():
             self._settle(Phase.ABORTED)
         elif view.phase is Phase.TRAINING:
             self._enter(Phase.OPENING, view.context, terms.revealing_s)
@@ -247,16 +249,26 @@ class RoundChecks:
         else:
             self._tally()
 
-    def abort(self) -> None:
-        """Replay an abort of the round, for which no node is at fault, and check its on-chain events."""
-        self._close(Phase.ABORTED, ())
+    def abort(self, next_parent_digest: str) -> None:
+        """Replay an abort of the round, for which no node is at fault, and check its on-chain events.
+
+        Args:
+            next_parent_digest: The task's model. It is the round's own parent, unless that was just voided.
+        """
+        self._close(Phase.ABORTED, (), next_parent_digest)
+
+    def _has_quorum(self) -> bool:
+        view, count = self.view, len(self._submitted(self.view.phase))
+        if view.phase >= Phase.COMMITTING:
+            return settlement.is_majority(count, len(view.voters))
+        return count >= settlement.proposal_quorum(len(view.proposers), len(view.seats))
 
     def _draw(self) -> None:
         view, terms, deployment = self.view, self._terms, self._facts.deployment
         seed = expected_seed(
             self._facts, self._compare, self._number, view.seed_block, self._log.block, self._log.peek()
         )
-        proposers, voters = settlement.draw(seed, view.seats, self._balances, terms.proposers, terms.voters)
+        proposers, voters = settlement.draw(seed, view.seats, terms.proposers, terms.voters)
         self._log.expect(Drawn(self._task, self._number, seed, proposers, voters))
         self.view = replace(
             view,
@@ -286,12 +298,30 @@ class RoundChecks:
         self._log.expect(Tallied(self._task, self._number, nodes, standings, effects))
         digests = (each.adapter_digest for each in view.proposals)
         self.view = replace(view, proposals=tuple(map(ProposalView, nodes, digests, standings, effects)))
-        self._check_accepted()
-        phase = settlement.phase_after_tally(tallies, len(view.proposers))
+        with self._excuse_if_discarded():
+            self._check_accepted()
+        phase = settlement.phase_after_tally(tallies, len(view.proposers), len(view.seats))
         if phase.closed:
             self._settle(phase)
         else:
             self._enter(phase, settlement.attesting_context(view.context, tallies), self._terms.attesting_s)
+
+    @contextmanager
+    def _excuse_if_discarded(self) -> Iterator[None]:
+        """Turn a wrong model into a note if the council has voided it, or the model that it was built on.
+
+        Otherwise a task could never pass again after a forgery. The endpoint's word that a round is voided is
+        compared with the council's signed actions at the end of the replay.
+        """
+        try:
+            yield
+        except MismatchError as found:
+            rounds = self._facts.rounds
+            voided = {each.aggregate_digest for each in rounds.values() if each.is_voided}
+            shown = rounds[self._number]
+            if not (shown.is_voided if shown.phase is Phase.FINAL else self.view.parent_digest in voided):
+                raise
+            self._compare.note_unchecked(f"work that the council has voided: {found.wrong.message}")
 
     def _check_accepted(self) -> None:
         try:
@@ -326,16 +356,20 @@ class RoundChecks:
                 suspect=Suspect.SIGNERS,
             )
         self.depends_on_missing_attestations = _possible_models(proven, voters) != {aggregate_digest}
-        if digest := next((d for d in counts if settlement.is_majority(counts[d], voters)), None):
-            self._compare.assert_equal(
-                "the aggregate that the quorum attested",
-                expected=self._artifacts.aggregate_digest(self._number, view.parent_digest, self._accepted()),
-                found=digest,
-                round_number=self._number,
-                suspect=Suspect.NODE,
-            )
+        with self._excuse_if_discarded():
+            if digest := next((d for d in counts if settlement.is_majority(counts[d], voters)), None):
+                self._compare.assert_equal(
+                    "the aggregate that the quorum attested",
+                    expected=self._artifacts.aggregate_digest(
+                        self._number, view.parent_digest, self._accepted()
+                    ),
+                    found=digest,
+                    round_number=self._number,
+                    suspect=Suspect.NODE,
+                )
+            if aggregate_digest is not None:
+                self._artifacts.check_aggregate(self._number, aggregate_digest)
         if aggregate_digest is not None:
-            self._artifacts.check_aggregate(self._number, aggregate_digest)
             self.view = replace(view, aggregate_digest=aggregate_digest)
         self._settle(phase)
 
@@ -363,16 +397,15 @@ class RoundChecks:
             revealed=self._submitted(Phase.REVEALING),
             tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
         )
-        self._close(phase, settlement.build_results(points, faults))
+        model = view.aggregate_digest if phase is Phase.FINAL else view.parent_digest
+        self._close(phase, settlement.build_results(points, faults), model)
 
-    def _close(self, phase: Phase, results: tuple[settlement.Result, ...]) -> None:
+    def _close(self, phase: Phase, results: tuple[settlement.Result, ...], next_parent_digest: str) -> None:
         self._enter(phase, self.view.context, None)
         view = self.view = replace(self.view, results=results, closed_unix_s=self._log.now_unix_s)
         nodes, points = tuple(each.node for each in results), tuple(each.points for each in results)
         self._log.expect(Settled(self._task, self._number, nodes, points, tuple(r.fault for r in results)))
-        self._log.expect(
-            RoundClosed(self._task, self._number, phase, next_parent_digest(view), view.closed_unix_s)
-        )
+        self._log.expect(RoundClosed(self._task, self._number, phase, next_parent_digest, view.closed_unix_s))
 
     def _enter(self, phase: Phase, context: str, length_s: int | None) -> None:
         deadline_unix_s = 0 if length_s is None else self._log.now_unix_s + length_s
@@ -402,14 +435,6 @@ class RoundChecks:
 
     def _assert_equal(self, fact: str, expected: object, found: object, node: str | None = None) -> None:
         self._compare.assert_equal(fact, expected=expected, found=found, round_number=self._number, node=node)
-
-
-def next_parent_digest(view: RoundView) -> str:
-    """Return the digest of the adapter that the next round starts from, given a closed round.
-
-    That is the round's aggregated adapter if it ended as final, or else the adapter that it started from.
-    """
-    return view.aggregate_digest if view.phase is Phase.FINAL else view.parent_digest
 
 
 def _possible_models(attestations: list[tuple[str, int]], voters: int) -> set[str | None]:

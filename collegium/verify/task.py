@@ -10,7 +10,7 @@ from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.registry import RegistryChecks
-from collegium.verify.rounds import RoundChecks, RoundMessage, next_parent_digest
+from collegium.verify.rounds import RoundChecks, RoundMessage
 from collegium.verify.seeds import expected_seed_block
 from collegium.verify.signed import SignatureChecks
 from contracts.protocol import settlement
@@ -23,6 +23,7 @@ from contracts.protocol.events import (
     TaskCancelled,
     TaskEnded,
     TaskPauseChanged,
+    TaskStoppedEarly,
 )
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.protocol.phase import Phase
@@ -54,7 +55,7 @@ class TaskChecks:
         compare: Comparison,
     ) -> None:
         self.view = TaskView(
-            terms, log.now_unix_s, 0, 0, 0, 0, False, False, terms.initial_adapter_digest, ()
+            terms, log.now_unix_s, 0, 0, 0, 0, 0, False, False, terms.initial_adapter_digest, ()
         )
         self.rounds: list[RoundView] = []
         """The verified rounds, starting with the first."""
@@ -127,9 +128,8 @@ class TaskChecks:
         )
         log.expect(request)
         self._compare.require("the seats are enough", len(seats) >= terms.min_seats, number)
-        balances = {node: self.points[groups[node]] for node in seats}
         self.open_round = RoundChecks(
-            request, balances, terms, self._facts, log, self._read_spec(), self._signatures, self._compare
+            request, terms, self._facts, log, self._read_spec(), self._signatures, self._compare
         )
         self.view = replace(view, rounds_requested=number)
 
@@ -199,7 +199,9 @@ class TaskChecks:
                     self._end()
 
     def void(self, number: int) -> None:
-        """Replay the council's decision to annul the reward points of round ``number``.
+        """Replay the council's decision to void round ``number`` and the final rounds that were built on it.
+
+        Their points are taken back, the round's parent is restored, and an open round is aborted.
 
         Raises:
             MismatchError: The round is not final or already voided, its appeal period is over, or the chain's
@@ -210,9 +212,14 @@ class TaskChecks:
         is_in_time = self._log.now_unix_s < view.closed_unix_s + self.view.terms.appeal_s
         may_void = view.phase is Phase.FINAL and not view.is_voided and is_in_time
         self._compare.require("the round may be voided", may_void, number)
-        self.rounds[number - 1] = replace(view, is_voided=True)
-        self._credit(view, -1)
-        self._log.expect(RoundVoided(self._number, number))
+        self.view = replace(self.view, parent_digest=view.parent_digest, stagnant_rounds=0)
+        for later in range(len(self.rounds), number - 1, -1):
+            view = self.rounds[later - 1]
+            if view.phase is Phase.FINAL and not view.is_voided:
+                self.rounds[later - 1] = replace(view, is_voided=True)
+                self._credit(view, -1)
+                self._log.expect(RoundVoided(self._number, later))
+        self._abort()
 
     # Final checks
 
@@ -264,7 +271,7 @@ class TaskChecks:
 
     def _abort(self) -> None:
         if self.open_round is not None:
-            self.open_round.abort()
+            self.open_round.abort(self.view.parent_digest)
             self._close(self.open_round)
 
     def _close(self, checks: RoundChecks) -> None:
@@ -274,13 +281,20 @@ class TaskChecks:
         if checks.depends_on_missing_attestations:
             self.unconfirmed_rounds.append(len(self.rounds))
         self._credit(closed, 1)
-        self.view = replace(
-            self.view, rounds_closed=len(self.rounds), parent_digest=next_parent_digest(closed)
-        )
+        self.view = replace(self.view, rounds_closed=len(self.rounds))
+        if closed.phase is Phase.FINAL:
+            self.view = replace(self.view, parent_digest=closed.aggregate_digest)
         if closed.phase is not Phase.ABORTED:
-            self.view = replace(self.view, rounds_played=self.view.rounds_played + 1)
+            self.view = replace(
+                self.view,
+                rounds_played=self.view.rounds_played + 1,
+                stagnant_rounds=self.view.stagnant_rounds + 1 if checks.is_stagnant else 0,
+            )
             self._aborts_in_a_row, self._idle_since_unix_s = 0, closed.closed_unix_s
         if self.view.is_cancelled or self.view.rounds_played == self.view.terms.rounds:
+            self._end()
+        elif self.view.terms.stops_early(self.view.stagnant_rounds):
+            self._log.expect(TaskStoppedEarly(self._number))
             self._end()
 
     def _credit(self, view: RoundView, sign: int) -> None:

@@ -173,6 +173,13 @@ class TaskCancelled:
 
 
 @dataclass(frozen=True)
+class TaskStoppedEarly:
+    """Too many rounds in a row did not improve the model. ``TaskEnded`` follows."""
+
+    task: int
+
+
+@dataclass(frozen=True)
 class TaskEnded:
     """A task ended. No further rounds can be requested."""
 
@@ -308,7 +315,10 @@ class RoundClosed:
 
 @dataclass(frozen=True)
 class RoundVoided:
-    """The council revoked a round's points. Its model and its faults remain."""
+    """The council took back a round's points and restored its parent. Its faults remain.
+
+    The final rounds that were built on it are voided with it. Each has its own event, newest first.
+    """
 
     task: int
     round: int
@@ -406,7 +416,9 @@ CouncilEvent = ActionExecuted | CouncilChanged
 GroupEvent = ConsentGiven | PayeeChanged | OwnerChanged
 """The signed messages of a group's owner."""
 RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | GroupEvent | HelperNamed
-TasksEvent = TaskCreated | Approved | Revoked | TaskPauseChanged | TaskCancelled | TaskEnded
+TasksEvent = (
+    TaskCreated | Approved | Revoked | TaskPauseChanged | TaskCancelled | TaskStoppedEarly | TaskEnded
+)
 RoundsEvent = (
     RoundRequested
     | Drawn

@@ -201,7 +201,7 @@ class Cancel(_Call):
 
 
 class VoidRound(_Call):
-    """Revoke the points of a final round."""
+    """Take back the model and the points of a final round, and of the rounds that were built on it."""
 
     CONTRACT = "Rounds"
     PARAMETERS = "uint64 task,uint32 round"
@@ -211,10 +211,11 @@ class VoidRound(_Call):
     round: RoundNumber
 
     def describe(self) -> tuple[str, ...]:
-        """Return sentences that tell council members which round's reward points they would annul."""
+        """Return sentences that tell council members which rounds they would take back."""
         return (
-            f"Void the points of round {self.round} of task {self.task}.",
-            "Its model and its faults stay. This cannot be undone.",
+            f"Void round {self.round} of task {self.task} and every later final round.",
+            "Their points are taken back, the model from before them is restored, and an open round is "
+            "aborted. Faults stay. This cannot be undone.",
         )
 
 

@@ -41,7 +41,7 @@ UNAVAILABLE_SCORE = BROKEN_SCORE + 1
 MAX_REPORT_BYTES = 1 << 20
 MAX_PROPOSERS = 16
 ZERO_ADDRESS = "0x" + "00" * 20
-_NAME, _VERSION = "Collegium", "2"
+_NAME, _VERSION = "Collegium", "3"
 
 
 # Cached: a checksum needs a Keccak hash, and the same addresses recur in every round.

@@ -11,8 +11,6 @@ A proposal's *judges* are the drawn voters other than its proposer.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from functools import cached_property
-from itertools import combinations
 from typing import TypeGuard
 
 from eth_utils.crypto import keccak
@@ -24,10 +22,6 @@ from contracts.protocol.phase import Phase
 
 ROUND_POINTS = 1_000_000
 """Units available in a final round. Unearned units are not credited to anyone."""
-PROPOSERS_POINTS = 600_000
-VOTERS_POINTS = ROUND_POINTS - PROPOSERS_POINTS
-MIN_VOTERS_FOR_RANKING = 4
-"""With fewer voters, a voter's ranking would be judged against a single competitor's scores."""
 UNITS_PER_POINT = 1_000
 """User interfaces show points; the chain and the API count units."""
 BASIS_POINTS = 10_000
@@ -78,7 +72,7 @@ class ProposalTally:
 
     @property
     def refused(self) -> bool:
-        """Whether more than half of the voters, excluding its proposer, found it harmful or broken."""
+        """Whether the vote found the proposal harmful or broken."""
         return self.standing in (Standing.REFUSED, Standing.BROKEN)
 
 
@@ -107,6 +101,24 @@ def is_majority(responded: int, expected: int) -> bool:
     return 2 * responded > expected
 
 
+def proposal_quorum(num_proposers: int, num_seats: int) -> int:
+    """Return how many proposals a round needs: those that remain if a minority of the seats sends none.
+
+    That is a majority if every seat proposes. Otherwise a minority of the seats can be most of the proposers.
+    """
+    return max(2, num_proposers - (num_seats - 1) // 2)
+
+
+def count_tolerated_dishonest(seats: int, voters: int) -> int:
+    """Return the largest number of dishonest networks that the honest voters outnumber in every draw.
+
+    Args:
+        seats: The number of seats in a round.
+        voters: The maximum number of voters in the task's terms.
+    """
+    return max(0, (min(seats, voters) - 1) // 2)
+
+
 # Request and draw
 
 
@@ -126,17 +138,16 @@ def assign_seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...
 
 
 def draw(
-    seed: str, seated: Iterable[str], balances: Mapping[str, int], proposers: int, voters: int
+    seed: str, seated: Iterable[str], proposers: int, voters: int
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Choose at random which nodes train in a round (proposers) and which score the results (voters).
 
-    The candidates get one Fisher-Yates shuffle. The first ones propose; those with a negative balance only if
-    there are too few others. The remaining ones vote, followed by proposers if more voters are needed.
+    The candidates get one Fisher-Yates shuffle. The first ones propose. The remaining ones vote, followed by
+    proposers if more voters are needed. Points and faults play no part.
 
     Args:
         seed: The round's 32-byte seed.
         seated: The candidate nodes, from ``assign_seats``.
-        balances: For each node, its group's points when the round was requested.
         proposers: The maximum number of proposers.
         voters: The maximum number of voters.
 
@@ -147,8 +158,7 @@ def draw(
     for i in range(len(order)):
         j = i + int.from_bytes(keccak(abi_encode(["bytes32", "uint256"], [seed, i]))) % (len(order) - i)
         order[i], order[j] = order[j], order[i]
-    chosen = sorted(order, key=lambda node: balances.get(node, 0) < 0)[:proposers]
-    others = [node for node in order if node not in chosen]
+    chosen, others = order[:proposers], order[proposers:]
     return tuple(chosen), (*others, *chosen)[:voters]
 
 
@@ -250,7 +260,8 @@ def tally(
     """Count the votes: decide each opened proposal's ``Standing``, such as accepted, and its median score.
 
     Only the drawn voters other than its proposer count. A proposal is accepted if at least half of them score
-    it at ``-tolerance_micronats`` or above, and refused or broken if more than half score it lower.
+    it at ``-tolerance_micronats`` or above, and refused or broken if more than half score it lower. A tie
+    between two judges accepts it only if one of them measured a gain, and otherwise refuses it.
 
     Args:
         opened: The proposers that opened a proposal.
@@ -289,6 +300,11 @@ def _standing(scores: Collection[int | None], tolerance_micronats: int) -> Stand
         return Standing.BROKEN
     if is_majority(len(given) - passed, judges):
         return Standing.REFUSED
+    # One of two judges decides alone only if it measured a gain. Seeing no harm does not answer an objection.
+    if judges == 2 and passed == 1 and max(given) <= 0:
+        if len(given) == judges:
+            return Standing.REFUSED
+        return Standing.UNDECIDED if missing else Standing.UNSCORED
     if _is_at_least_half(passed, judges):
         return Standing.ACCEPTED
     return Standing.UNDECIDED if _is_at_least_half(passed + missing, judges) else Standing.UNSCORED
@@ -307,24 +323,26 @@ def _is_at_least_half(count: int, drawn: int) -> bool:
     return 2 * count >= drawn
 
 
-def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int) -> Phase:
+def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int, num_seats: int) -> Phase:
     """Decide whether a round goes on to Attesting after the vote, or closes as Rejected or Aborted.
 
-    It is rejected if the proposals of more than half of the drawn proposers were refused. It goes on if those
-    of at least half were accepted, those of more than half were accepted or refused, and no result depends on
-    an unrevealed vote. Otherwise it is aborted.
+    It goes on if enough proposals were accepted, ``proposal_quorum`` were accepted or refused, and no result
+    depends on an unrevealed vote. It is rejected if too many were refused for that, and otherwise aborted.
 
     Args:
         tallies: The tallies of the opened proposals.
         num_proposers: The number of drawn proposers, including those without a proposal.
+        num_seats: The number of seats that they were drawn from.
     """
     accepted = sum(each.accepted for each in tallies)
     refused = sum(each.refused for each in tallies)
-    if is_majority(refused, num_proposers):
+    # Up to half of the seats may be refused. Of two, that would let either make itself the whole model.
+    min_accepted = 2 if num_seats == 2 else max(1, num_proposers - num_seats // 2)
+    if num_proposers - refused < min_accepted:
         return Phase.REJECTED
     if any(each.standing is Standing.UNDECIDED for each in tallies):
         return Phase.ABORTED
-    if _is_at_least_half(accepted, num_proposers) and is_majority(accepted + refused, num_proposers):
+    if accepted >= min_accepted and accepted + refused >= proposal_quorum(num_proposers, num_seats):
         return Phase.ATTESTING
     return Phase.ABORTED
 
@@ -344,8 +362,9 @@ def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule)
 def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
     """Decide from the voters' attestations whether a round closes as Final, Rejected or Aborted.
 
-    It is final if more than half of the drawn voters attest the same aggregate and at least half score it at
-    0 or above. It is rejected if more than half score the same aggregate below 0, and otherwise aborted.
+    More than half of the drawn voters must attest the same aggregate. The round is final if at least half,
+    and at least two, score it at 0 or above. It is rejected if too many score it lower for that, and
+    otherwise aborted.
 
     Args:
         attestations: The aggregate's digest and its score in micronats, per voter that attested.
@@ -354,14 +373,35 @@ def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tu
     Returns:
         The closing phase, and the aggregate's digest if that phase is Final.
     """
+    min_in_favour = max(2, (voters + 1) // 2)
     for digest in {digest for digest, _ in attestations}:
         scores = [score for attested, score in attestations if attested == digest]
-        in_favour = sum(score >= 0 for score in scores)
-        if is_majority(len(scores), voters) and _is_at_least_half(in_favour, voters):
+        if not is_majority(len(scores), voters):
+            continue
+        against = sum(score < 0 for score in scores)
+        if len(scores) - against >= min_in_favour:
             return Phase.FINAL, digest
-        if is_majority(len(scores) - in_favour, voters):
+        if voters - against < min_in_favour:
             return Phase.REJECTED, None
     return Phase.ABORTED, None
+
+
+def is_stagnant(
+    attestations: Collection[tuple[str, int]], voters: int, min_improvement_micronats: int
+) -> bool:
+    """Return whether a final or rejected round counts towards early stopping.
+
+    A rejected round always does. A final round does if more than half of the drawn voters attested its
+    aggregate with less than the minimum, so neither a minority nor dropped attestations can stop a task.
+
+    Args:
+        attestations: The aggregate's digest and its score in micronats, per voter that attested.
+        voters: The number of drawn voters.
+        min_improvement_micronats: The lowest score that counts as an improvement.
+    """
+    outcome, aggregate = decide_outcome(attestations, voters)
+    below = sum(digest == aggregate and score < min_improvement_micronats for digest, score in attestations)
+    return outcome is not Phase.FINAL or is_majority(below, voters)
 
 
 # Points and faults
@@ -385,102 +425,23 @@ class Votes:
     reveals: Reveals
     tolerance_micronats: int
 
-    @cached_property
-    def scores(self) -> Mapping[str, _Scores]:
-        """The scores that each proposal got from the drawn voters other than its proposer, by proposer."""
-        return _scores_by_proposal(self.opened, self.voters, self.reveals)
-
-    @cached_property
-    def decided(self) -> tuple[ProposalTally, ...]:
-        """The tallies of the proposals that were accepted or refused."""
-        tallies = tally(self.opened, self.voters, self.reveals, self.tolerance_micronats)
-        return tuple(each for each in tallies if each.accepted or each.refused)
-
-    def effect_with(self, proposer: str, node: str, score: int) -> int:
-        """Return the median score that a proposal would have if one voter had given it another score.
-
-        Args:
-            proposer: The proposal's node. The result is 0 if it opened no proposal.
-            node: The voter whose score is replaced.
-            score: The replacement, in micronats.
-        """
-        scores = self.scores.get(proposer, {})
-        return effect(score if judge == node else given for judge, given in scores.items())
-
 
 def compute_points(votes: Votes) -> dict[str, int]:
-    """Return each drawn node's reward for proposing and voting in a final round, in thousandths of a point.
+    """Return each drawn node's points in a final round, in thousandths of a point.
 
-    The positive ones add up to at most ``ROUND_POINTS``. Only a refused proposal loses points.
+    Every drawn proposer has an equal share of ``ROUND_POINTS``. It earns the share if its proposal is
+    accepted, unless it owed a vote and revealed none. It loses as much if a majority of the judges failed the
+    proposal. An unearned share goes to nobody, so a node's scores never change its own points.
     """
-    proposing, voting = proposer_points(votes), voter_points(votes)
-    return {node: proposing.get(node, 0) + voting.get(node, 0) for node in (*votes.proposers, *votes.voters)}
-
-
-def proposer_points(votes: Votes) -> dict[str, int]:
-    """Return each proposer's reward for a round, based on how well the voters scored its adapter.
-
-    The reward grows with the median score plus the tolerance, the loss increase at which a proposal is still
-    accepted. The score alone would not do: leave-one-out scores of equally good proposals are noise around 0.
-
-    Returns:
-        Thousandths of a point by proposer, for the proposals that were accepted or refused. A refused
-        proposal gets 0 or less.
-    """
-    return {proposal.node: _proposer_share(votes, proposal) for proposal in votes.decided}
-
-
-def _proposer_share(votes: Votes, proposal: ProposalTally) -> int:
-    margin = votes.tolerance_micronats + proposal.effect_micronats
-    if proposal.refused:
-        # With a single judge the effect is 0, which must not earn a refused proposal anything.
-        margin = min(margin, 0)
-    if margin == 0:
-        return 0
-    # A rival counts as if this proposer had given it the top score, so voting it down gains nothing. A
-    # rival without a proposal counts with an effect of 0, so its share does not go to the others.
-    rivals = sum(
-        max(0, votes.tolerance_micronats + votes.effect_with(rival, proposal.node, SCORE_LIMIT_MICRONATS))
-        for rival in votes.proposers
-        if rival != proposal.node
-    )
-    share = PROPOSERS_POINTS * abs(margin) // (abs(margin) + rivals)
-    return share if margin > 0 else -share
-
-
-def voter_points(votes: Votes) -> dict[str, int]:
-    """Return each voter's reward: an equal share, reduced where its scores disagree with the other voters'.
-
-    The share is scaled by how often the voter's accept-or-refuse decision matches the outcome and, with
-    enough voters, by how well it ranks the proposals.
-
-    Returns:
-        Thousandths of a point by voter, never negative, for the voters that revealed.
-    """
-    return {voter: _voter_share(votes, voter) for voter in votes.reveals}
-
-
-def _voter_share(votes: Votes, voter: str) -> int:
-    judged = {each.node: each for each in votes.decided if each.node != voter}
-    if not judged:
-        return 0
-    given = {node: _as_number(score) for node in judged if _is_given(score := votes.scores[node][voter])}
-    agreed = sum((given[node] >= -votes.tolerance_micronats) == judged[node].accepted for node in given)
-
-    # Each pair of proposals weighs as much as the other judges found them apart. Both sums start from a
-    # quarter of the tolerance, so that ranking proposals wrongly costs little where they differ by noise.
-    reference = {node: votes.effect_with(node, voter, 0) for node in judged}
-    ranked_right = total = votes.tolerance_micronats // 4
-    for worse, better in combinations(sorted(judged, key=reference.__getitem__), 2):
-        gap = reference[better] - reference[worse]
-        total += gap
-        if worse in given and better in given and given[better] > given[worse]:
-            ranked_right += gap
-    if len(votes.voters) < MIN_VOTERS_FOR_RANKING or total == 0:
-        ranked_right = total = 1
-
-    full_share = VOTERS_POINTS // len(votes.voters)
-    return full_share * agreed * ranked_right // (len(judged) * total)
+    share = ROUND_POINTS // len(votes.proposers)
+    points = dict.fromkeys((*votes.proposers, *votes.voters), 0)
+    for each in tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats):
+        # The median fails only if a majority of the judges failed it, so a tie costs nothing.
+        if each.effect_micronats < -votes.tolerance_micronats:
+            points[each.node] = -share
+        elif each.accepted and (each.node in votes.reveals or each.node not in votes.voters):
+            points[each.node] = share
+    return points
 
 
 def find_faults(

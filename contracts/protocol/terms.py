@@ -18,6 +18,7 @@ DAY_S = 86_400
 MAX_ROUNDS = 1_000
 MAX_VOTERS = 64
 MAX_SEATS = 256
+MAX_IMPROVEMENT_MICRONATS = 2_000_000
 MAX_START_DELAY_S = 90 * DAY_S
 MAX_IDLE_S = 30 * DAY_S
 """Anyone can end a task that has completed no round for this long plus ``Terms.longest_round_s``."""
@@ -33,9 +34,11 @@ DEFAULT_TOLERANCE_MICRONATS, MAX_TOLERANCE_MICRONATS = 50_000, 2_000_000
 DEFAULT_TERMS: dict[str, object] = {
     "rounds": DEFAULT_ROUNDS,
     "proposers": MAX_PROPOSERS,
-    "voters": 7,
+    "voters": MAX_VOTERS,
     "min_seats": 3,
     "tolerance_micronats": DEFAULT_TOLERANCE_MICRONATS,
+    "early_stopping_rounds": 2,
+    "min_improvement_micronats": 5_000,
     "training_s": 14_400,
     "committing_s": 7_200,
     "revealing_s": 1_800,
@@ -47,8 +50,8 @@ DEFAULT_TERMS: dict[str, object] = {
 }
 """The defaults of every task, whether it is submitted, drafted at the hub or simulated.
 
-Every network trains, up to the protocol's limit. Each voter evaluates every proposal, so a fixed number of
-voters keeps the cost of scoring proportional to that of training.
+Every network trains and votes, up to the protocol's limits. In a sample of voters, a minority of the networks
+could be the majority.
 """
 
 
@@ -94,9 +97,9 @@ class Terms(BaseModel):
 
     STRUCT: ClassVar[str] = (
         "bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,uint8 voters,"
-        "uint16 minSeats,uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
-        "uint32 revealingSeconds,uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,"
-        "uint64 notBefore,address gate"
+        "uint16 minSeats,uint32 toleranceMicronats,uint32 earlyStoppingRounds,uint32 minImprovementMicronats,"
+        "uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,uint32 attestingSeconds,"
+        "uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate"
     )
     """The members of the Solidity struct, in the same order as the fields."""
 
@@ -107,6 +110,8 @@ class Terms(BaseModel):
     voters: Annotated[int, Field(ge=3, le=MAX_VOTERS)]
     min_seats: Annotated[int, Field(ge=2, le=MAX_SEATS)]
     tolerance_micronats: Annotated[int, Field(ge=0, le=MAX_TOLERANCE_MICRONATS)]
+    early_stopping_rounds: Annotated[int, Field(ge=0, le=MAX_ROUNDS)]
+    min_improvement_micronats: Annotated[int, Field(ge=0, le=MAX_IMPROVEMENT_MICRONATS)]
     training_s: _PhaseSeconds
     committing_s: _PhaseSeconds
     revealing_s: _PhaseSeconds
@@ -181,6 +186,10 @@ class Terms(BaseModel):
         """
         return 2 * self.training_s + self.committing_s + 2 * self.revealing_s + self.attesting_s
 
+    def stops_early(self, stagnant_rounds: int) -> bool:
+        """Return whether this many stagnant rounds in a row end the task; see ``settlement.is_stagnant``."""
+        return 0 < self.early_stopping_rounds <= stagnant_rounds
+
     def describe(self, collateral: str | None = None) -> tuple[str, ...]:
         """Describe the task's on-chain parameters in ten sentences, for a user to review before signing.
 
@@ -191,7 +200,12 @@ class Terms(BaseModel):
             f", and not before {format_unix_time(self.not_before_unix_s)}" if self.not_before_unix_s else ""
         )
         notice = f"waits {format_duration(self.notice_s)}" if self.notice_s else "does not wait"
-        tolerance = f"{self.tolerance_micronats / 1e6:.6f}".rstrip("0").rstrip(".")
+        stop = "it never stops early"
+        if self.early_stopping_rounds:
+            stop = (
+                f"it ends early after {_pluralize(self.early_stopping_rounds, 'round')} in a row without "
+                f"an improvement of {_format_nats(self.min_improvement_micronats)} nats"
+            )
         if self.has_money:
             cost = "cost 1 %, 5 % and 20 % of the collateral"
             waive = ", and as long to waive a fine once it is booked"
@@ -207,23 +221,24 @@ class Terms(BaseModel):
         return (
             f"The task trains with the spec {self.spec_digest}, "
             f"from the adapter {self.initial_adapter_digest}, for "
-            f"{_pluralize(self.rounds, 'round')}; an aborted round is repeated.",
+            f"{_pluralize(self.rounds, 'round')}; an aborted round is repeated, and {stop}.",
             "Networks of one owner share one seat and take turns in it; a round begins only with at least "
             f"{self.min_seats} seats{start}.",
             f"Each round draws up to {self.proposers} seats to propose an adapter and up to {self.voters} "
-            "to vote; a seat whose points are below zero proposes only if there are too few others.",
+            "to vote, whatever their points and faults.",
             f"There is at most {format_duration(self.training_s)} to train, "
             f"{format_duration(self.committing_s)} to score, "
             f"{format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
             f"{format_duration(self.attesting_s)} to attest the result.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
-            f"that it increases the loss by no more than {tolerance} nats per token.",
-            "A final round has 1,000 points, 600 for proposers by their margin above that limit and 400 for "
-            "voters whose scores agree with the others'; only a refused adapter costs points.",
+            f"that it increases the loss by no more than {_format_nats(self.tolerance_micronats)} nats per "
+            "token; a tie between two of them accepts it only if one measured a gain.",
+            "A final round has 1,000 points in equal shares for its proposers: an accepted adapter earns its "
+            "share unless its network owes a vote, and one that a majority refuses costs as much.",
             f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing message counts "
             "only if most of the other expected messages arrived.",
             f"The council can pause or cancel the task, and has {format_duration(self.appeal_s)} "
-            f"after a round to void its points{waive}.",
+            f"after a round to void its model and points with those of all later rounds{waive}.",
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
             "silence in a round that is still open.",
@@ -246,6 +261,10 @@ def format_unix_time(unix_s: int) -> str:
     if unix_s >= _YEAR_10000_UNIX_S:
         return f"unix time {unix_s}"
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _format_nats(micronats: int) -> str:
+    return f"{micronats / 1e6:.6f}".rstrip("0").rstrip(".")
 
 
 def _pluralize(count: int, noun: str) -> str:

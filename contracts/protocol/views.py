@@ -50,8 +50,8 @@ class NodeView:
 class TaskView:
     """The on-chain state of a task.
 
-    ``rounds_played`` counts final and rejected rounds. ``parent_digest`` is the adapter that the next round
-    starts from.
+    ``rounds_played`` counts final and rejected rounds, and ``stagnant_rounds`` those since a round last
+    improved the model or was voided. ``parent_digest`` is the adapter that the next round starts from.
     """
 
     terms: Terms
@@ -60,6 +60,7 @@ class TaskView:
     rounds_requested: int
     rounds_closed: int
     rounds_played: int
+    stagnant_rounds: int
     is_paused: bool
     is_cancelled: bool
     parent_digest: str

@@ -113,7 +113,7 @@ class InProcessConsortium:
         entries = [self._propose(state, node) for node in proposers]
         reveals = {node: self._vote(state, node, entries) for node in voters}
         tallies = settlement.tally(proposers, voters, reveals, self._terms.tolerance_micronats)
-        phase = settlement.phase_after_tally(tallies, len(proposers))
+        phase = settlement.phase_after_tally(tallies, len(proposers), len(names))
         model, model_key, improvement = parent, parent.digest, 0
         if phase is Phase.ATTESTING:
             accepted = [
@@ -213,7 +213,7 @@ def draw_networks(
     """Draw a simulated round's proposers and voters from the task's seed, and return their sorted names."""
     names = _assign_addresses(networks)
     seed = sha256_digest(f"{spec.training.seed} {round_number}".encode())
-    proposers, voters = settlement.draw(seed, names, {}, terms.proposers, terms.voters)
+    proposers, voters = settlement.draw(seed, names, terms.proposers, terms.voters)
     return sorted(names[node] for node in proposers), sorted(names[node] for node in voters)
 
 

@@ -79,6 +79,8 @@ def compute_standing(scores: list[int | None], tolerance: int) -> str:
         return "Broken"
     if 2 * (len(given) - passed) > judges:
         return "Refused"
+    if judges == 2 and passed == 1 and max(given) <= 0:  # one of two decides alone only with a gain
+        return "Refused" if len(given) == 2 else "Undecided" if None in scores else "Unscored"
     if 2 * passed >= judges:
         return "Accepted"
     return "Undecided" if 2 * (passed + scores.count(None)) >= judges else "Unscored"
@@ -109,6 +111,7 @@ def check_tally(round_: Round) -> None:
 def check_model(round_: Round, file: Path) -> None:
     """Check that the file is the round's aggregate, and that a majority of the drawn voters attested it."""
     require(round_.header.phase == FINAL, "the round is not final, so it has no model")
+    require(not round_.header.isVoided, "the council has voided the round and its model")
     with file.open("rb") as stream:
         digest = hashlib.file_digest(stream, "sha256").digest()
     require(digest == round_.header.aggregateDigest, f"{file} is not the round's model")

@@ -66,6 +66,7 @@ _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
     events.Revoked: ("task.revoked",),
     events.TaskPauseChanged: ("task.paused",),
     events.TaskCancelled: ("task.cancelled",),
+    events.TaskStoppedEarly: ("task.stopped_early",),
     events.TaskEnded: ("task.ended",),
     events.RoundRequested: ("round.requested",),
     events.Drawn: ("round.drawn",),

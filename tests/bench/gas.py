@@ -5,7 +5,7 @@ four proposers and eight voters. Each transaction carries one ECDSA-signed messa
 
 Values are the receipts' ``gasUsed``, including the 21,000 base cost and calldata. A message's value is the
 maximum of its kind in the round. A round's value is the sum of all transactions from request to close; with a
-treasury, it also includes the booking and eight claims.
+treasury, it also includes the booking and the proposers' claims.
 """
 
 import json
@@ -27,6 +27,7 @@ from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.chain.anvil import Anvil, running_anvil
 from tests.support.paths import REPOSITORY
 
@@ -40,6 +41,8 @@ TARGETS = {
     "round8": 4_000_000,
     "round8_money": 5_500_000,
 }
+MAX_TRANSACTION_GAS = 2**24
+"""EIP-7825."""
 VOTERS = 8
 PROPOSERS = 4
 TOKEN = 10**18
@@ -111,7 +114,7 @@ class Chain:
         name = struct["internalType"].removeprefix("struct ")
         message = keccak(keccak(text=f"{name}({named})") + encode(types, fields))
         kind = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
-        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="2"))
+        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="3"))
         chain_id = int(self.anvil.rpc("eth_chainId"), 16)
         where = encode(
             ["bytes32", "bytes32", "bytes32", "uint256", "address"],
@@ -146,10 +149,15 @@ class Chain:
 def run() -> list[Row]:
     """Return the rows of ``gas``."""
     how = "gasUsed of transactions on Anvil, 21,000 and calldata included"
-    return [
+    rows = [
         Row.at_most(f"gas.{name}", value, "gas", TARGETS[name], f"{how}: {what}")
         for name, (value, what) in _gas_costs().items()
     ]
+    for networks in (16,) if TINY else (16, 32, 64):
+        costs = measure_default_round(networks)
+        what = f"{how}: the largest of a round with the default terms, which takes {sum(costs)} in all"
+        rows.append(Row.at_most(f"gas.largest{networks}", max(costs), "gas", MAX_TRANSACTION_GAS, what))
+    return rows
 
 
 def _gas_costs() -> dict[str, tuple[int, str]]:
@@ -165,10 +173,11 @@ def _gas_costs() -> dict[str, tuple[int, str]]:
     return results
 
 
-def measure_default_round() -> int:
-    """Return the gas of a first round with a treasury and the default numbers of proposers and voters."""
-    proposers, voters = (cast("int", DEFAULT_TERMS[name]) for name in ("proposers", "voters"))
-    return sum(map(sum, _measure(has_money=True, proposers=proposers, voters=voters).values()))
+def measure_default_round(networks: int) -> list[int]:
+    """Return the gas of each transaction of a first round with a treasury and the default roles."""
+    proposers, voters = (min(networks, cast("int", DEFAULT_TERMS[name])) for name in ("proposers", "voters"))
+    costs = _measure(has_money=True, proposers=proposers, voters=voters)
+    return [gas for spent in costs.values() for gas in spent]
 
 
 def _measure(*, has_money: bool, proposers: int = PROPOSERS, voters: int = VOTERS) -> Mapping[str, list[int]]:
@@ -205,7 +214,7 @@ def _admit(chain: Chain, gate: str, proposers: int, voters: int) -> dict[str, st
         keys[node] = signer.key.hex()
         chain.send(COUNCIL, "Registry", "admit", node, signer.address, number)
     terms = (
-        SPEC_DIGEST, INITIAL_ADAPTER_DIGEST, 3, proposers, voters, len(keys), 250_000,
+        SPEC_DIGEST, INITIAL_ADAPTER_DIGEST, 3, proposers, voters, len(keys), 250_000, 2, 5_000,
         400, 300, 100, 200, DAY_S, DAY_S, 0, gate,
     )  # fmt: skip
     chain.send(COUNCIL, "Tasks", "createTask", terms)
@@ -226,8 +235,10 @@ def _pay_out(chain: Chain, groups: int) -> None:
     chain.send(RELAYER, "Treasury", "book", TASK, label="booking")
     chain.send(COUNCIL, "Tasks", "cancel", TASK)
     chain.anvil.rpc("evm_increaseTime", 2 * DAY_S)
+    chain.anvil.mine(1)
     for group in range(1, groups + 1):
-        chain.send(RELAYER, "Treasury", "claim", TASK, group, label="claim")
+        if chain.read("Treasury", "claimableOf", TASK, group):
+            chain.send(RELAYER, "Treasury", "claim", TASK, group, label="claim")
 
 
 def _round(chain: Chain, keys: Mapping[str, str]) -> None:
@@ -247,7 +258,7 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
     context = _advance(chain, "to_committing")
     reveals = {}
     for voter, node in enumerate(voters):
-        # All scores are positive, so that all groups have something to claim.
+        # All scores are positive, so that all proposers have something to claim.
         scores = [
             250_000 + 1000 * voter - 210_000 * index // (len(sealed) - 1) for index in range(len(sealed))
         ]

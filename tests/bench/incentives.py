@@ -1,15 +1,13 @@
 """Simulates what honest and dishonest networks earn, with the protocol's own tally and points.
 
-Four networks hold random shards of one synthetic data set and train a softmax classifier with SGD. They score
-each other by leave-one-out losses on their own held-out examples, as nodes do. One of them follows a
+The networks hold random shards of one synthetic data set and train a softmax classifier with SGD, under the
+default terms. They score each other on their own held-out examples, as nodes do. One of them follows a
 strategy, and its income is compared with what it earns by honest work on the same data.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
-from statistics import fmean
-from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,18 +17,16 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS
 from tests.bench._rows import Row
 from tests.bench._size import TINY
-from tests.support.protocol_examples import address
+from tests.support.protocol_examples import address, terms_with
 from tier_global.rounds.scoring import improvement_micronats
 
-NODES = tuple(address(number) for number in range(1, 5))
-DEVIATOR, RIVAL = NODES[:2]
-TOLERANCE_MICRONATS = cast("int", DEFAULT_TERMS["tolerance_micronats"])
+SIZES = (2, 3, 4, 8, 16, 32)
+SEEDS = (1,) if TINY else (101, 102, 103)
+TERMS = terms_with(**DEFAULT_TERMS)
+DEVIATOR = address(1)
 MAX_PAY_RATIO = 1.5
-SEEDS = range(2 if TINY else 30)
-ROUNDS = 3
+SCORE_STEP = 0.5
 FEATURES, CLASSES = 20, 5
-# Sized so that honest effects spread about as widely as those of four networks with random shards of real
-# text did: from -0.003 to +0.013 nats.
 TRAIN_EXAMPLES, HELDOUT_EXAMPLES = 2_000, 200
 STEPS, BATCH_SIZE, LEARNING_RATE = 10, 96, 0.3
 
@@ -63,6 +59,8 @@ DEVIATIONS = {
     # The poisoner sees the other reveals, and keeps its own back.
     "hidden_poison": Strategy(propose=_poison, vote=lambda *_: None),
 }
+MAX_SHARES = {"voting_rivals_down": 1.0, "withheld_reveal": 0.0, "poison": 0.0, "hidden_poison": 0.0}
+"""The other deviations only save work. Points cannot detect that, so their rows have no target."""
 
 
 @dataclass(frozen=True)
@@ -99,91 +97,85 @@ class TaskResult:
     """What one simulated task paid, in units of points."""
 
     income: int = 0
-    """The deviating network's, as proposer and as voter."""
+    """The deviating network's."""
     pay_ratios: list[float] = field(default_factory=list)
-    """Per final round: the highest pay for an accepted proposal, divided by the lowest."""
-    income_ratios: list[float] = field(default_factory=list)
-    """The same for the networks' whole income in the round, which includes their pay as voters."""
-    effects_micronats: list[int] = field(default_factory=list)
+    """Per final round: the highest pay of a drawn proposer, divided by the lowest."""
 
 
 @cache
-def simulate(strategy: Strategy, seed: int, rival: Strategy = HONEST) -> TaskResult:
-    """Play one task. Data and batches depend on the seed alone, so strategies are compared in pairs."""
+def simulate(strategy: Strategy, networks: int, seed: int) -> TaskResult:
+    """Play one task. Data, batches and draws are the same for every strategy."""
+    nodes = [address(number) for number in range(1, networks + 1)]
     random, strategy_random = np.random.default_rng(seed).spawn(2)
     centres = random.normal(0, 0.4, (FEATURES, CLASSES))
-    train = {node: Shard.sample(centres, TRAIN_EXAMPLES, random) for node in NODES}
-    heldout = {node: Shard.sample(centres, HELDOUT_EXAMPLES, random) for node in NODES}
-    parent, result = np.zeros((FEATURES, CLASSES)), TaskResult()
-    for _ in range(ROUNDS):
-        updates = {node: train[node].train(parent, random) for node in NODES}
-        updates[RIVAL] = rival.propose(updates[RIVAL], random)
-        updates[DEVIATOR] = strategy.propose(updates[DEVIATOR], strategy_random)
-        proposals = {node: parent + update for node, update in updates.items()}
-        reveals = {node: _score(heldout[node], proposals) for node in NODES}
+    train = {node: Shard.sample(centres, TRAIN_EXAMPLES, random) for node in nodes}
+    heldout = {node: Shard.sample(centres, HELDOUT_EXAMPLES, random) for node in nodes}
+    parent, result, stagnant_rounds = np.zeros((FEATURES, CLASSES)), TaskResult(), 0
+    for number in range(TERMS.rounds):
+        proposers, voters = settlement.draw(
+            f"0x{seed:032x}{number:032x}", nodes, TERMS.proposers, TERMS.voters
+        )
+        updates = {node: train[node].train(parent, random) for node in settlement.sort_addresses(proposers)}
+        if DEVIATOR in updates:
+            updates[DEVIATOR] = strategy.propose(updates[DEVIATOR], strategy_random)
+        steps = [SCORE_STEP * update for update in updates.values()]
+        reveals = {node: _score(heldout[node], parent, steps) for node in voters}
         if (sent := strategy.vote(reveals.pop(DEVIATOR), strategy_random)) is not None:
             reveals[DEVIATOR] = sent
-        parent = _settle(parent, proposals, reveals, heldout, result)
+        votes = settlement.Votes(proposers, voters, proposers, reveals, TERMS.tolerance_micronats)
+        parent, is_stagnant = _settle(parent, updates, votes, heldout, result)
+        stagnant_rounds = stagnant_rounds + 1 if is_stagnant else 0
+        if TERMS.stops_early(stagnant_rounds):
+            break
     return result
 
 
-def _score(heldout: Shard, proposals: Mapping[str, Weights]) -> list[int]:
-    with_all = heldout.loss_nats(np.mean(list(proposals.values()), axis=0))
-    without = (np.mean([proposals[other] for other in NODES if other != node], axis=0) for node in NODES)
-    return [improvement_micronats(heldout.loss_nats(each), with_all) for each in without]
+def _score(heldout: Shard, parent: Weights, steps: Sequence[Weights]) -> list[int]:
+    before_nats = heldout.loss_nats(parent)
+    return [improvement_micronats(before_nats, heldout.loss_nats(parent + step)) for step in steps]
 
 
 def _settle(
     parent: Weights,
-    proposals: Mapping[str, Weights],
-    reveals: settlement.Reveals,
+    updates: Mapping[str, Weights],
+    votes: settlement.Votes,
     heldout: Mapping[str, Shard],
     result: TaskResult,
-) -> Weights:
-    """Tally, attest and pay one round; return the next parent."""
-    tallies = settlement.tally(NODES, NODES, reveals, TOLERANCE_MICRONATS)
-    if settlement.phase_after_tally(tallies, len(NODES)) is not Phase.ATTESTING:
-        return parent
-    accepted = [each for each in tallies if each.accepted]
-    model: Weights = np.mean([proposals[each.node] for each in accepted], axis=0)
-    gains = [
-        improvement_micronats(each.loss_nats(parent), each.loss_nats(model)) for each in heldout.values()
-    ]
-    if settlement.decide_outcome([("model", gain) for gain in gains], len(NODES))[0] is not Phase.FINAL:
-        return parent
-    votes = settlement.Votes(NODES, NODES, NODES, reveals, TOLERANCE_MICRONATS)
-    incomes = settlement.compute_points(votes)
-    result.income += incomes[DEVIATOR]
-    result.income_ratios.append(max(incomes.values()) / max(1, min(incomes.values())))
-    pay = [settlement.proposer_points(votes)[each.node] for each in accepted]
+) -> tuple[Weights, bool]:
+    """Tally, attest and pay one round; return the next parent, and whether the round brought no progress."""
+    tallies = settlement.tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats)
+    if settlement.phase_after_tally(tallies, len(updates), len(heldout)) is not Phase.ATTESTING:
+        return parent, True
+    step: Weights = np.mean([updates[each.node] for each in tallies if each.accepted], axis=0)
+    attested = [("model", _score(heldout[node], parent, [step])[0]) for node in votes.voters]
+    if settlement.decide_outcome(attested, len(attested))[0] is not Phase.FINAL:
+        return parent, True
+    points = settlement.compute_points(votes)
+    result.income += points[DEVIATOR]
+    pay = [points[node] for node in updates]
     result.pay_ratios.append(max(pay) / max(1, min(pay)))
-    result.effects_micronats += [each.effect_micronats for each in accepted]
-    return model
+    return parent + step, settlement.is_stagnant(attested, len(attested), TERMS.min_improvement_micronats)
 
 
 def run() -> Iterator[Row]:
     """Yield the rows of ``incentives``."""
-    honest = [simulate(HONEST, seed) for seed in SEEDS]
-    ratios = [ratio for task in honest for ratio in task.pay_ratios]
-    effects_nats = np.array([effect for task in honest for effect in task.effects_micronats]) / 1e6
-    how = (
-        f"highest to lowest pay for an accepted proposal, worst of {len(ratios)} honest rounds "
-        f"(mean {fmean(ratios):.2f}); effects from {effects_nats.min():.4f} to {effects_nats.max():.4f} nats"
-    )
+    return measure(SIZES, SEEDS)
+
+
+def measure(sizes: Sequence[int], seeds: Sequence[int]) -> Iterator[Row]:
+    """Yield each row with its worst value among these numbers of networks."""
+    ratios = [ratio for size in sizes for seed in seeds for ratio in simulate(HONEST, size, seed).pay_ratios]
+    how = f"highest to lowest pay of a drawn proposer, worst of {len(ratios)} honest rounds"
     yield Row.at_most("incentives.equal_work", max(ratios), "x", MAX_PAY_RATIO, how)
-    worst = max(ratio for task in honest for ratio in task.income_ratios)
-    yield Row.at_most("incentives.equal_income", worst, "x", MAX_PAY_RATIO, "the same, with the voters' pay")
     for name, strategy in DEVIATIONS.items():
-        share = _share_of_honest_income(strategy, HONEST)
-        how = (
-            f"share of honest income, mean of {len(SEEDS)} tasks; "
-            f"{_share_of_honest_income(strategy, DEVIATIONS['free_riding']):.2f} if a rival free-rides"
-        )
-        yield Row(f"incentives.{name}", round(share, 4), "x", 1.0, share < 1.0, how)
+        shares = {
+            size: _sum_income(strategy, size, seeds) / _sum_income(HONEST, size, seeds) for size in sizes
+        }
+        by_size = ", ".join(f"{share:.2f} of {size}" for size, share in shares.items())
+        how = f"share of honest income in {len(seeds)} tasks, highest of: {by_size} networks"
+        worst, target = round(max(shares.values()), 4), MAX_SHARES.get(name)
+        yield Row(f"incentives.{name}", worst, "x", target, target is None or worst <= target, how)
 
 
-def _share_of_honest_income(strategy: Strategy, rival: Strategy) -> float:
-    deviating, honest = (
-        fmean(simulate(each, seed, rival).income for seed in SEEDS) for each in (strategy, HONEST)
-    )
-    return deviating / honest
+def _sum_income(strategy: Strategy, networks: int, seeds: Sequence[int]) -> int:
+    return sum(simulate(strategy, networks, seed).income for seed in seeds)

@@ -226,6 +226,8 @@ class ChainDriver:
             "voters": 5,
             "min_seats": 2,
             "tolerance_micronats": 250_000,
+            "early_stopping_rounds": 0,
+            "min_improvement_micronats": 5_000,
             "training_s": PHASE_S,
             "committing_s": PHASE_S - 10,
             "revealing_s": PHASE_S - 20,

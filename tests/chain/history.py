@@ -1,4 +1,4 @@
-"""A scripted chain history that contains every kind of event that the verifier reads."""
+"""A scripted chain history that contains every kind of event that the verifier reads, but an early stop."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -62,12 +62,9 @@ def build_history(anvil: Anvil, artifacts: Path) -> ChainHistory:
 
     final = driver.play(task, driver.open_round(task), RoundScript())
     faulty = _faulty_round(driver, task)
-    # The broken adapter's group is in debt at this request, and no longer at the draw.
     driver.send("Treasury", "deposit", task, late)
-    refused = driver.request_round(task)
     driver.execute_action(VoidRound(task=task, round=faulty))
-    driver.rounds("advance", task)
-    driver.play(task, refused, RoundScript(harmful=everybody))
+    refused = driver.play(task, driver.open_round(task), RoundScript(harmful=everybody))
     _book(driver, task)
     fined = next(each.node for each in driver.view(task, faulty).results if each.fault is Fault.BROKEN)
     driver.execute_action(Waive(task=task, round=faulty, node=fined))
@@ -121,7 +118,7 @@ def _faulty_round(driver: ChainDriver, task: int) -> int:
     )
     standings = {each.standing for each in driver.view(task, driver.play(task, number, script)).proposals}
     assert standings == {Standing.ACCEPTED, Standing.BROKEN}
-    assert driver.views.read(int, "Rounds", "pointsOf", task, driver.views.node(broken).group) < 0
+    assert [each.node for each in driver.view(task, number).results if each.points < 0] == [broken]
     return number
 
 

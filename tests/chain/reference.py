@@ -43,8 +43,7 @@ class Round:
     parent_digest: str = ZERO_DIGEST
     seed_block: int = 0
     deadline_unix_s: int = 0
-    balances: dict[str, int] = field(default_factory=dict)
-    """The points of each seated node when the round was requested."""
+    seats: tuple[str, ...] = ()
     aggregate_digest: str | None = None
     seed: str = ZERO_DIGEST
     context: str = settlement.NO_CONTEXT
@@ -87,7 +86,7 @@ class Round:
             self.deadline_unix_s,
             self.closed_unix_s,
             self.is_voided,
-            tuple(self.balances),
+            self.seats,
             self.proposers,
             self.voters,
             tuple(
@@ -126,6 +125,7 @@ class Task:
     is_paused: bool = False
     is_cancelled: bool = False
     aborts: int = 0
+    stagnant_rounds: int = 0
     approved: set[str] = field(default_factory=set)
     rounds: list[Round] = field(default_factory=list)
     points: Counter[int] = field(default_factory=Counter)
@@ -174,6 +174,7 @@ class Task:
             len(self.rounds),
             self.closed,
             len(self.played),
+            self.stagnant_rounds,
             self.is_paused,
             self.is_cancelled,
             self.parent_digest,
@@ -414,8 +415,7 @@ class Reference:
         seats = self.next_seats(task)
         require(len(seats) >= task.terms.min_seats, "NotEnoughSeats")
         head = (task.parent_digest, self._chain.block + 1, self.now + task.terms.training_s)
-        balances = {node: task.points[self.nodes[node].group] for node in seats}
-        task.rounds.append(Round(Phase.REQUESTED, *head, balances))
+        task.rounds.append(Round(Phase.REQUESTED, *head, seats))
         self.events.append(events.RoundRequested(*task.place, *head, seats))
 
     def is_due(self, state: Round) -> bool:
@@ -446,18 +446,27 @@ class Reference:
         has_no_seed = state.phase is Phase.REQUESTED
         self._close(task, phase, faults)
         task.aborts = task.aborts + 1 if phase is Phase.ABORTED else 0
+        if phase is not Phase.ABORTED:
+            is_stagnant = settlement.is_stagnant(
+                state.attestations.values(), len(state.voters), terms.min_improvement_micronats
+            )
+            task.stagnant_rounds = task.stagnant_rounds + 1 if is_stagnant else 0
         if task.is_cancelled or len(task.played) == terms.rounds:
+            self._end(task)
+        elif terms.stops_early(task.stagnant_rounds):
+            self.events.append(events.TaskStoppedEarly(number))
             self._end(task)
         elif has_no_seed or task.aborts == settlement.ABORTS_UNTIL_PAUSE:
             self._set_paused(task, True)
 
     def _end_phase(self, task: Task, state: Round) -> Phase:
+        quorum = settlement.proposal_quorum(len(state.proposers), len(state.seats))
         match state.phase:
             case Phase.REQUESTED if state.seed_block < self._chain.block <= state.seed_block + 256:
                 return self._draw(task, state)
-            case Phase.TRAINING if settlement.is_majority(len(state.seals), len(state.proposers)):
+            case Phase.TRAINING if len(state.seals) >= quorum:
                 return Phase.OPENING
-            case Phase.OPENING if settlement.is_majority(len(state.opened), len(state.proposers)):
+            case Phase.OPENING if len(state.opened) >= quorum:
                 state.context = settlement.committing_context(state.context, state.opened)
                 return Phase.COMMITTING
             case Phase.COMMITTING if settlement.is_majority(len(state.commitments), len(state.voters)):
@@ -474,7 +483,7 @@ class Reference:
     def _draw(self, task: Task, state: Round) -> Phase:
         state.seed = self._chain.block_hash(state.seed_block)
         state.proposers, state.voters = settlement.draw(
-            state.seed, state.balances, state.balances, task.terms.proposers, task.terms.voters
+            state.seed, state.seats, task.terms.proposers, task.terms.voters
         )
         state.context = settlement.training_context(
             chain_id=self._at.chain_id,
@@ -496,7 +505,7 @@ class Reference:
         self.events.append(
             events.Tallied(*task.place, *_columns(state.tallies, "node", "standing", "effect_micronats"))
         )
-        phase = settlement.phase_after_tally(state.tallies, len(state.proposers))
+        phase = settlement.phase_after_tally(state.tallies, len(state.proposers), len(state.seats))
         if phase is Phase.ATTESTING:
             state.context = settlement.attesting_context(state.context, state.tallies)
         return phase
@@ -515,7 +524,7 @@ class Reference:
         earned = settlement.compute_points(votes) if phase is Phase.FINAL else {}
         state.results, state.closed_unix_s = settlement.build_results(earned, faults), self.now
         task.points.update(self._by_group(state))
-        task.parent_digest = state.aggregate_digest or state.parent_digest
+        task.parent_digest = state.aggregate_digest or task.parent_digest
         self.events.append(events.Settled(*task.place, *_columns(state.results, "node", "points", "fault")))
         self.events.append(events.RoundClosed(*task.place, phase, task.parent_digest, self.now))
 
@@ -527,9 +536,18 @@ class Reference:
         require(state.phase is Phase.FINAL, "WrongPhase")
         require(not state.is_voided, "AlreadyVoided")
         require(self.now < state.closed_unix_s + self.tasks[number].terms.appeal_s, "AppealOver")
-        state.is_voided = True
-        self.tasks[number].points.subtract(self._by_group(state))
-        self.events.append(events.RoundVoided(number, round_number))
+        task = self.tasks[number]
+        task.parent_digest, task.stagnant_rounds = state.parent_digest, 0
+        for later in range(task.closed, round_number - 1, -1):
+            state = self.round(number, later)
+            if state.phase is Phase.FINAL and not state.is_voided:
+                state.is_voided = True
+                task.points.subtract(self._by_group(state))
+                self.events.append(events.RoundVoided(number, later))
+        if task.latest.is_open:
+            self._close(task, Phase.ABORTED, {})
+            if task.is_cancelled:
+                self._end(task)
 
     def round(self, number: int, round_number: int) -> Round:
         rounds = self.tasks[number].rounds if number in self.tasks else []
@@ -640,7 +658,7 @@ class Reference:
     def withdraw(self, number: int, node: str) -> None:
         task = self._with_money(number)
         require(task.ended_unix_s or node not in task.approved, "StillApproved")
-        require(not (task.latest.is_open and node in task.latest.balances), "StillSeated")
+        require(not (task.latest.is_open and node in task.latest.seats), "StillSeated")
         require(task.booked == task.closed, "RoundsNotBooked")
         require(task.held[node], "NothingToWithdraw")
         amount = task.held.pop(node)

@@ -154,7 +154,8 @@ class Fuzzer:
             round_number, node = self.pick(*task.fines, (1, self.nodes[1]))
             self.execute_action(governance_actions.Waive(task=task.number, round=round_number, node=node))
         else:
-            self.execute_action(governance_actions.VoidRound(task=task.number, round=max(1, task.closed)))
+            number = max(1, task.closed - self.pick(0, 0, 1, 2))
+            self.execute_action(governance_actions.VoidRound(task=task.number, round=number))
 
     def any_terms(self) -> Terms:
         appeal_s = self.pick(MIN_PHASE_S, 900)
@@ -164,6 +165,8 @@ class Fuzzer:
             voters=self.pick(3, 4, 64),
             min_seats=self.pick(2, min(3, len(self.reference.owners))),
             tolerance_micronats=self.pick(0, 1, 50_000, 2_000_000),
+            early_stopping_rounds=self.pick(0, 1, 2),
+            min_improvement_micronats=self.pick(0, 1, 2_000_000),
             training_s=100,
             committing_s=90,
             revealing_s=80,
@@ -391,7 +394,8 @@ def play(seed: int) -> Counter[str]:
     fuzzer.settle_everything()
     for contract, call, error in (
         ("Rounds", ("abort", 1), "OnlyTasks"),
-        ("Tasks", ("countRound", 1, True, False), "OnlyRounds"),
+        ("Tasks", ("countRound", 1, True, True, False), "OnlyRounds"),
+        ("Tasks", ("recordVoiding", 1), "OnlyRounds"),
         ("Rounds", ("relay", [views.calldata("Rounds", "advance", 1)]), "NotRelayable"),
         ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownAction"),
     ):
@@ -403,8 +407,8 @@ def play(seed: int) -> Counter[str]:
             *(each.fault for each in state.results),
         )
         fuzzer.harness.reached.update(map(repr, found))
-        fuzzer.harness.reached["two seats"] += state.phase is Phase.FINAL and len(state.balances) == 2
-        fuzzer.harness.reached["a seat below zero"] += min(state.balances.values()) < 0
+        fuzzer.harness.reached["two seats"] += state.phase is Phase.FINAL and len(state.seats) == 2
+        fuzzer.harness.reached["lost points"] += any(each.points < 0 for each in state.results)
     return fuzzer.harness.reached
 
 
@@ -415,7 +419,7 @@ def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
     missing = {
         *errors,
         "two seats",
-        "a seat below zero",
+        "lost points",
         *(event.__name__ for event in get_args(Event)),
     } - LEFT_TO_SOLIDITY
     missing |= {
@@ -473,6 +477,8 @@ def test_both_agree_on_the_limits_of_the_terms() -> None:
         "voters": (3, 64),
         "min_seats": (2, 256),
         "tolerance_micronats": (0, 2_000_000),
+        "early_stopping_rounds": (0, 1_000),
+        "min_improvement_micronats": (0, 2_000_000),
         "appeal_s": (MIN_PHASE_S, 30 * DAY_S),
         "notice_s": (DAY_S, 30 * DAY_S),
         "not_before_unix_s": (0, fuzzer.chain.now_unix_s + 90 * DAY_S),

@@ -31,7 +31,6 @@ def test_every_command_of_the_document_works(history: ChainHistory) -> None:
         "LENS": at.lens,
         "FROM_BLOCK": str(at.block),
         "TASK": str(history.task),
-        # One of its seats is in debt.
         "ROUND": str(history.refused),
     }
     done = subprocess.run(

@@ -28,8 +28,10 @@ from contracts.protocol.events import (
     RelaySkipped,
     RoundVoided,
     TaskEnded,
+    TaskStoppedEarly,
     Waived,
 )
+from contracts.protocol.governance_actions import VoidRound
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import DAY_S
@@ -132,6 +134,53 @@ def test_open_round_with_two_seats_verifies_in_every_phase(
             assert verify(driver, task).wrong is None
         if not phase.closed:
             driver.rounds("advance", task)
+
+
+def test_an_early_stop_verifies_and_cannot_be_hidden(make_driver: Callable[..., ChainDriver]) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=5, early_stopping_rounds=2, min_improvement_micronats=50_001)
+    for script in (RoundScript(), RoundScript(harmful=frozenset(driver.nodes))):
+        driver.play(task, driver.open_round(task), script)
+    facts = read_facts(driver, task)
+    assert facts.view.is_over
+    assert verify(driver, task).wrong is None
+    hidden = mutations.with_events(facts, mutations.find_event(facts, TaskStoppedEarly))
+    assert "TaskStoppedEarly" in find_wrong_fact(driver, hidden).message
+
+
+def test_a_forged_model_is_wrong_until_the_council_voids_it(make_driver: Callable[..., ChainDriver]) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=5)
+    forged = driver.store(driver_module.adapter_file(7))
+    driver.play(task, driver.open_round(task), RoundScript(attested=dict.fromkeys(driver.nodes[:2], forged)))
+    driver.play(task, driver.open_round(task), RoundScript())
+    driver.play(task, driver.open_round(task), RoundScript(), until=Phase.ATTESTING)
+    facts = read_facts(driver, task)
+    assert find_wrong_fact(driver, facts).found == forged
+    claimed = replace(facts, rounds={**facts.rounds, 1: replace(facts.rounds[1], is_voided=True)})
+    assert find_wrong_fact(driver, claimed).fact == "Lens.roundOf.is_voided"
+
+    driver.execute_action(VoidRound(task=task, round=1))
+    driver.path(forged).unlink()
+    driver.play(task, driver.open_round(task), RoundScript())
+    verdict = verify(driver, task)
+    assert verdict.wrong is None
+    assert forged in verdict.notes[0]
+    assert [view.is_voided for view in verdict.rounds] == [True, True, False, False]
+    assert verdict.rounds[3].parent_digest == verdict.rounds[0].parent_digest
+
+
+def test_a_round_without_most_proposals_verifies_if_they_are_a_minority_of_the_seats(
+    make_driver: Callable[..., ChainDriver],
+) -> None:
+    driver = make_driver(groups=range(1, 8))
+    task = driver.create_task(rounds=1, proposers=5)
+    number = driver.open_round(task)
+    driver.play(
+        task, number, RoundScript(silent_proposers=frozenset(driver.view(task, number).proposers[:3]))
+    )
+    verdict = verify(driver, task)
+    assert (verdict.wrong, verdict.rounds[0].phase) == (None, Phase.FINAL)
 
 
 def test_rounds_without_a_quorum_are_ok(make_driver: Callable[..., ChainDriver]) -> None:
@@ -301,7 +350,7 @@ def test_every_mutation_is_detected_with_the_expected_finding(
     history: ChainHistory, honest: TaskFacts
 ) -> None:
     mutated = dict(mutations.mutate_views(honest, history.faulty, history.final))
-    for kind in set(get_args(Event)) - {RelaySkipped}:
+    for kind in set(get_args(Event)) - {RelaySkipped, TaskStoppedEarly}:
         mutated.update(mutations.mutate_event(honest, kind))
     assert len(mutated) > 300
     source, cache = FolderSource(history.driver.artifacts), Cache()

@@ -35,6 +35,10 @@ class Round:
     ballots: Mapping[str, Mapping[str, int]]
     attestations: Mapping[str, tuple[str, int]]
 
+    @property
+    def seats(self) -> int:
+        return len({*self.proposers, *self.voters})
+
     def play(self) -> tuple[Phase, str | None, set[str]]:
         """Return the closing phase, the attested digest, and the accepted proposers."""
         opened = settlement.sort_addresses(self.opened)
@@ -42,7 +46,7 @@ class Round:
         if not settlement.is_majority(len(reveals), len(self.voters)):
             return Phase.ABORTED, None, set()
         tallies = settlement.tally(opened, self.voters, reveals, TOLERANCE)
-        phase, digest = settlement.phase_after_tally(tallies, len(self.proposers)), None
+        phase, digest = settlement.phase_after_tally(tallies, len(self.proposers), self.seats), None
         if phase is Phase.ATTESTING:
             phase, digest = settlement.decide_outcome(self.attestations.values(), len(self.voters))
         return phase, digest, {each.node for each in tallies if each.accepted and phase is Phase.FINAL}
@@ -70,7 +74,7 @@ def all_rounds(size: int, scores: Sequence[int]) -> Iterator[Round]:
     ("size", "scores"),
     [
         (2, (PASS, FAIL, BROKEN_SCORE, UNAVAILABLE_SCORE)),
-        (3, (PASS, FAIL, UNAVAILABLE_SCORE)),
+        (3, (1, PASS, FAIL, UNAVAILABLE_SCORE)),
         (4, (PASS, FAIL)),
     ],
 )
@@ -114,17 +118,25 @@ def test_a_withheld_score_never_reverses_a_verdict_or_enlarges_an_effect(judges:
 
 
 @pytest.mark.parametrize("proposers", range(2, MAX_PROPOSERS + 1))
-def test_dropped_proposals_never_reverse_the_tally_and_leave_most_accepted_ones_in(proposers: int) -> None:
+@pytest.mark.parametrize("other_seats", [0, 1, 4, 16])
+def test_dropped_proposals_never_reverse_the_tally_and_exclude_only_a_minority(
+    proposers: int, other_seats: int
+) -> None:
+    seats = proposers + other_seats
+
     def phase(accepted: int, refused: int) -> Phase:
         standings = [Standing.ACCEPTED] * accepted + [Standing.REFUSED] * refused
-        return settlement.phase_after_tally([ProposalTally("", each, 0) for each in standings], proposers)
+        return settlement.phase_after_tally(
+            [ProposalTally("", each, 0) for each in standings], proposers, seats
+        )
 
     for good in range(proposers + 1):
         for accepted, refused in product(range(good + 1), range(proposers - good + 1)):
             assert phase(accepted, refused) in (Phase.ABORTED, phase(good, proposers - good))
             if phase(accepted, refused) is Phase.ATTESTING:
-                assert 2 * accepted > good
-                assert accepted > 1 or (proposers, refused) == (2, 1)
+                assert 2 * (proposers - accepted - refused) < seats
+                assert accepted + refused > 1
+                assert other_seats or (2 * accepted > good and accepted > 1)
 
 
 @pytest.mark.parametrize("voters", range(2, 13))
@@ -175,9 +187,9 @@ def test_dropped_messages_do_not_change_the_result_of_a_large_round(random: Rand
     )
     assert lossy.play() in ((Phase.ABORTED, None, set()), (phase, digest, accepted))
 
-    # A dropped proposal cannot be told from an absent proposer, so a minority of them may be left out.
+    # A dropped proposal cannot be told from an absent proposer, so a minority of the seats may be left out.
     lossy_phase, _, lossy_accepted = replace(lossy, opened=delivered(complete.proposers)).play()
     assert lossy_phase in (Phase.ABORTED, phase)
     if lossy_phase is Phase.FINAL:
         assert lossy_accepted <= accepted
-        assert 2 * len(lossy_accepted) > len(accepted)
+        assert 2 * len(accepted - lossy_accepted) < complete.seats

@@ -44,19 +44,22 @@ def test_points_never_exceed_the_round_budget_in_any_message_order(votes: Votes)
 @given(rounds())
 def test_only_a_rejected_proposal_loses_points(votes: Votes) -> None:
     in_debt = {node for node, units in settlement.compute_points(votes).items() if units < 0}
-    assert in_debt <= {each.node for each in votes.decided if each.refused}
+    tallies = settlement.tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats)
+    assert in_debt <= {each.node for each in tallies if each.refused}
 
 
 @given(rounds(), st.data())
-def test_own_vote_never_changes_a_nodes_proposer_points(votes: Votes, data: st.DataObject) -> None:
-    for node in {*votes.opened} & {*votes.voters}:
+def test_a_nodes_scores_never_change_its_points_and_withholding_them_never_pays(
+    votes: Votes, data: st.DataObject
+) -> None:
+    for node in {*votes.opened} & {*votes.reveals}:
         withheld = {voter: scores for voter, scores in votes.reveals.items() if voter != node}
         changed = withheld | {node: [data.draw(SCORES) for _ in votes.opened]}
-        pay = {
-            settlement.proposer_points(replace(votes, reveals=reveals)).get(node)
+        honest, silent, lying = (
+            settlement.compute_points(replace(votes, reveals=reveals))[node]
             for reveals in (votes.reveals, withheld, changed)
-        }
-        assert len(pay) == 1
+        )
+        assert silent <= honest == lying
 
 
 @given(st.lists(NUMBERS, min_size=2, max_size=7), st.lists(NUMBERS, max_size=6))
@@ -73,7 +76,7 @@ def test_group_gets_one_seat_and_both_roles_only_if_seats_are_scarce(
 ) -> None:
     seats = settlement.assign_seats(groups, number)
     assert sorted(groups[node] for node in seats) == sorted(set(groups.values()))
-    proposing, voting = settlement.draw(digest(number), seats, {}, proposers, voters)
+    proposing, voting = settlement.draw(digest(number), seats, proposers, voters)
     for drawn, most in ((proposing, proposers), (voting, voters), (proposing + voting, proposers + voters)):
         assert len(set(drawn) & set(seats)) == min(most, len(seats))
 

@@ -171,14 +171,15 @@ class SimRound:
     def advance(self) -> None:
         """Move on if the phase is complete or late."""
         late = bool(self.deadline_unix_s) and self.clock.now_unix_s() > self.deadline_unix_s
+        quorum = settlement.proposal_quorum(len(self.proposers), len(self.nodes))
         match self.phase:
             case Phase.REQUESTED:
                 self._enter(Phase.TRAINING)
             case Phase.TRAINING if late or self.proposals.keys() == set(self.proposers):
-                has_quorum = is_majority(len(self.proposals), len(self.proposers))
+                has_quorum = len(self.proposals) >= quorum
                 self._enter(Phase.OPENING if has_quorum else Phase.ABORTED)
             case Phase.OPENING if late or self.openings.keys() == self.proposals.keys():
-                has_quorum = is_majority(len(self.openings), len(self.proposers))
+                has_quorum = len(self.openings) >= quorum
                 self._enter(Phase.COMMITTING if has_quorum else Phase.ABORTED)
             case Phase.COMMITTING if late or self.commits.keys() == set(self.voters):
                 self._enter(
@@ -190,7 +191,9 @@ class SimRound:
                         self.openings, self.voters, self._scores(), self.tolerance_micronats
                     )
                     self.tallies = {each.node: each for each in tallies}
-                self._enter(settlement.phase_after_tally(self.tallies.values(), len(self.proposers)))
+                self._enter(
+                    settlement.phase_after_tally(self.tallies.values(), len(self.proposers), len(self.nodes))
+                )
             case Phase.ATTESTING if late or self.attestations.keys() == set(self.voters):
                 attested = [
                     (each.aggregate_digest, each.score_micronats) for each in self.attestations.values()
@@ -260,6 +263,8 @@ class SimRound:
             voters=64,
             min_seats=2,
             tolerance_micronats=self.tolerance_micronats,
+            early_stopping_rounds=0,
+            min_improvement_micronats=5_000,
             **dict.fromkeys(
                 ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"), PHASE_S
             ),
@@ -274,6 +279,7 @@ class SimRound:
             rounds_requested=ROUND,
             rounds_closed=ROUND - 1,
             rounds_played=self.rounds_played,
+            stagnant_rounds=0,
             is_paused=False,
             is_cancelled=False,
             parent_digest=self.parent_digest,

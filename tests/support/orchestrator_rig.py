@@ -41,6 +41,8 @@ TERMS = {
     "voters": 4,
     "min_seats": 4,
     "tolerance_micronats": 250_000,
+    "early_stopping_rounds": 0,
+    "min_improvement_micronats": 5_000,
     "training_s": 120,
     "committing_s": 120,
     "revealing_s": 60,

@@ -28,6 +28,7 @@ contract Lens is ILens {
         result.endedAt = status.endedAt;
         (result.roundsRequested, result.roundsClosed) = rounds.progressOf(task);
         result.roundsPlayed = status.roundsPlayed;
+        result.stagnantRounds = status.stagnantRounds;
         result.isPaused = status.isPaused;
         result.isCancelled = status.isCancelled;
         result.parentDigest = rounds.parentOf(task);

@@ -8,6 +8,7 @@ import {Fault, MAX_PROPOSERS, Phase, Standing} from "./Types.sol";
 /// @param closed The number of closed rounds. A round is open while this is less than `requested`.
 /// @param earned The sum of the positive balances.
 /// @param terms The terms that the phases depend on, copied at the first request.
+/// @param parentDigest The digest that the next round starts from. Zero before the first request.
 /// @param balances The points of each group.
 /// @param rounds The rounds by number, from 1.
 struct Series {
@@ -15,6 +16,7 @@ struct Series {
     uint32 closed;
     uint64 earned;
     RoundTerms terms;
+    bytes32 parentDigest;
     mapping(uint64 group => int64) balances;
     mapping(uint32 number => Round) rounds;
 }
@@ -23,6 +25,7 @@ struct Series {
 /// @param proposers The number of proposers to draw.
 /// @param voters The number of voters to draw.
 /// @param toleranceMicronats The largest loss increase that an accepted adapter may cause.
+/// @param minImprovementMicronats The lowest attested score that counts as an improvement.
 /// @param trainingSeconds The longest duration of Requested, and of Training.
 /// @param committingSeconds The longest duration of Committing.
 /// @param revealingSeconds The longest duration of Opening, and of Revealing.
@@ -31,6 +34,7 @@ struct RoundTerms {
     uint8 proposers;
     uint8 voters;
     uint32 toleranceMicronats;
+    uint32 minImprovementMicronats;
     uint32 trainingSeconds;
     uint32 committingSeconds;
     uint32 revealingSeconds;
@@ -60,7 +64,8 @@ struct Round {
 /// @param attestations The number of attestations received.
 /// @param seedBlock The block that the seed belongs to.
 /// @param closedAt The time at which the round closed.
-/// @param isVoided Whether the council has taken the round's points back.
+/// @param isVoided Whether the council has taken the round's model and points back.
+/// @param hasImproved Whether the round is Final, and no majority attested less than the minimum improvement.
 /// @param parentDigest The digest of the adapter that the round starts from.
 /// @param seed The seed of the draw.
 /// @param aggregateDigest The digest of the new model. Set only in a Final round.
@@ -78,6 +83,7 @@ struct Header {
     uint64 seedBlock;
     uint64 closedAt;
     bool isVoided;
+    bool hasImproved;
     bytes32 parentDigest;
     bytes32 seed;
     bytes32 aggregateDigest;
@@ -86,12 +92,9 @@ struct Header {
 /// @notice A node that the request has seated.
 /// @param node The node's account.
 /// @param group The group that receives the node's points.
-/// @param isInDebt Whether the group's balance was negative at the request. It is recorded then, so that voiding an
-/// earlier round once the seed is known cannot change the draw.
 struct Seat {
     address node;
     uint64 group;
-    bool isInDebt;
 }
 
 /// @notice The roles, messages and results of a drawn node. A digest is zero until its message is received.

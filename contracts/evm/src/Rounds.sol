@@ -20,7 +20,7 @@ import "./Types.sol";
 /// @title Rounds
 /// @notice The state machine of a round: it accepts the nodes' messages and moves through the phases.
 /// @dev `Seating` chooses the seats. `Settlement` computes the draw, the tally, the points and the faults.
-contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
+contract Rounds is IRounds, Governed, EIP712("Collegium", "3") {
     /// @inheritdoc IRounds
     IRegistry public immutable registry;
     /// @inheritdoc IRounds
@@ -60,17 +60,19 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
         NodeView[] memory seated = Seating.onePerGroup(eligible, number);
         if (seated.length < terms.minSeats) revert Errors.NotEnoughSeats(seated.length, terms.minSeats);
 
-        if (number == 1) series.terms = _roundTerms(terms);
+        if (number == 1) {
+            series.terms = _roundTerms(terms);
+            series.parentDigest = terms.initialAdapterDigest;
+        }
         Round storage round = series.rounds[number];
         Header storage header = round.header;
-        header.parentDigest = number == 1 ? terms.initialAdapterDigest : parentOf(task);
+        header.parentDigest = series.parentDigest;
         header.phase = Phase.Requested;
         header.deadline = uint64(block.timestamp) + _durationSeconds(Phase.Requested, series.terms);
         // The requester cannot know the hash of the next block.
         header.seedBlock = uint64(block.number + 1);
         for (uint256 i; i < seated.length; ++i) {
-            uint64 group = seated[i].group;
-            round.seats.push(Seat({node: seated[i].node, group: group, isInDebt: series.balances[group] < 0}));
+            round.seats.push(Seat({node: seated[i].node, group: seated[i].group}));
         }
         series.requested = number;
 
@@ -93,11 +95,14 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
         if (next == Phase.Final || next == Phase.Rejected || next == Phase.Aborted) {
             // Someone who dislikes the draw could let the seed expire. Pausing denies them a second draw.
             bool mustPause = header.phase == Phase.Requested;
-            if (next == Phase.Final) Settlement.creditPoints(series, round);
+            if (next == Phase.Final) {
+                series.parentDigest = header.aggregateDigest;
+                Settlement.creditPoints(series, round);
+            }
             Settlement.recordFaults(round);
             _close(task, next);
 
-            tasks.countRound(task, next != Phase.Aborted, mustPause);
+            tasks.countRound(task, next != Phase.Aborted, header.hasImproved, mustPause);
         } else {
             header.phase = next;
             header.deadline = uint64(block.timestamp) + _durationSeconds(next, series.terms);
@@ -122,10 +127,10 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
         uint64 appealUntil = header.closedAt + tasks.termsOf(task).appealSeconds;
         if (block.timestamp >= appealUntil) revert Errors.AppealOver(appealUntil);
 
-        header.isVoided = true;
-        Settlement.revokePoints(series, series.rounds[round]);
+        Settlement.voidFrom(series, task, round);
+        if (_hasOpenRound(series)) _close(task, Phase.Aborted);
 
-        emit RoundVoided(task, round);
+        tasks.recordVoiding(task);
     }
 
     // -------------------------------------------------------------------------------------------------------- messages
@@ -255,11 +260,9 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
     }
 
     /// @inheritdoc IRounds
-    function parentOf(uint64 task) public view returns (bytes32) {
+    function parentOf(uint64 task) external view returns (bytes32) {
         Series storage series = _series[task];
-        if (series.requested == 0) return tasks.termsOf(task).initialAdapterDigest;
-        Header storage latest = series.rounds[series.requested].header;
-        return latest.phase == Phase.Final ? latest.aggregateDigest : latest.parentDigest;
+        return series.requested == 0 ? tasks.termsOf(task).initialAdapterDigest : series.parentDigest;
     }
 
     /// @inheritdoc IRounds
@@ -309,9 +312,9 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
             Settlement.draw(round, task, number, terms.proposers, terms.voters);
             return Phase.Training;
         }
-        if (phase == Phase.Attesting) return Settlement.decide(round);
+        if (phase == Phase.Attesting) return Settlement.decide(round, terms.minImprovementMicronats);
 
-        if (!_hasQuorum(header)) return Phase.Aborted;
+        if (!_hasQuorum(header, round.seats.length)) return Phase.Aborted;
         if (phase == Phase.Training) return Phase.Opening;
         if (phase == Phase.Opening) {
             Settlement.fixProposals(round);
@@ -333,7 +336,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
 
         emit PhaseChanged(task, number, outcome, round.header.context, 0);
         emit Settled(task, number, results.nodes, results.points, results.faults);
-        emit RoundClosed(task, number, outcome, parentOf(task), uint64(block.timestamp));
+        emit RoundClosed(task, number, outcome, series.parentDigest, uint64(block.timestamp));
     }
 
     /// @dev Returns whether the phase of an open round is past its deadline, or has nothing left to wait for.
@@ -350,11 +353,11 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
         return status != SeedStatus.Pending;
     }
 
-    /// @dev Returns whether more than half of the drawn nodes took part in a phase from Training to Revealing.
-    function _hasQuorum(Header storage header) private view returns (bool) {
+    /// @dev Returns whether enough of the drawn nodes took part in a phase from Training to Revealing.
+    function _hasQuorum(Header storage header, uint256 seats) private view returns (bool) {
         Phase phase = header.phase;
-        if (phase == Phase.Training) return Rules.isMajority(header.seals, header.proposers);
-        if (phase == Phase.Opening) return Rules.isMajority(header.openings, header.proposers);
+        if (phase == Phase.Training) return header.seals >= Rules.proposalQuorum(header.proposers, seats);
+        if (phase == Phase.Opening) return header.openings >= Rules.proposalQuorum(header.proposers, seats);
         if (phase == Phase.Committing) return Rules.isMajority(header.commits, header.voters);
         return Rules.isMajority(header.reveals, header.voters);
     }
@@ -372,6 +375,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
             proposers: terms.proposers,
             voters: terms.voters,
             toleranceMicronats: terms.toleranceMicronats,
+            minImprovementMicronats: terms.minImprovementMicronats,
             trainingSeconds: terms.trainingSeconds,
             committingSeconds: terms.committingSeconds,
             revealingSeconds: terms.revealingSeconds,

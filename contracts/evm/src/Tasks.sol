@@ -27,6 +27,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
     }
 
     uint256 private constant MAX_TOLERANCE_MICRONATS = 2_000_000;
+    uint256 private constant MAX_IMPROVEMENT_MICRONATS = 2_000_000;
     uint256 private constant MAX_PHASE_SECONDS = 7 days;
     uint256 private constant MAX_WINDOW_SECONDS = 30 days;
     uint256 private constant MAX_LEAD_SECONDS = 90 days;
@@ -115,20 +116,37 @@ contract Tasks is ITasks, Governed, SignedOnce {
     }
 
     /// @inheritdoc ITasks
-    function countRound(uint64 task, bool isPlayed, bool mustPause) external {
+    function countRound(uint64 task, bool isPlayed, bool hasImproved, bool mustPause) external {
         if (msg.sender != rounds) revert Errors.OnlyRounds();
         TaskStatus storage status = _tasks[task].status;
 
         if (isPlayed) {
             ++status.roundsPlayed;
+            status.stagnantRounds = hasImproved ? 0 : status.stagnantRounds + 1;
             status.lastPlayedAt = uint64(block.timestamp);
             status.abortsInARow = 0;
         } else {
             ++status.abortsInARow;
         }
 
-        if (status.isCancelled || status.roundsPlayed == _tasks[task].terms.rounds) _end(task);
-        else if (mustPause || status.abortsInARow == ABORTS_TO_PAUSE) _setPaused(task, true);
+        Terms storage terms = _tasks[task].terms;
+        if (status.isCancelled || status.roundsPlayed == terms.rounds) {
+            _end(task);
+        } else if (terms.earlyStoppingRounds != 0 && status.stagnantRounds == terms.earlyStoppingRounds) {
+            emit TaskStoppedEarly(task);
+            _end(task);
+        } else if (mustPause || status.abortsInARow == ABORTS_TO_PAUSE) {
+            _setPaused(task, true);
+        }
+    }
+
+    /// @inheritdoc ITasks
+    function recordVoiding(uint64 task) external {
+        if (msg.sender != rounds) revert Errors.OnlyRounds();
+        TaskStatus storage status = _tasks[task].status;
+
+        status.stagnantRounds = 0;
+        if (status.isCancelled && status.endedAt == 0) _end(task);
     }
 
     // ------------------------------------------------------------------------------------------------------- approvals
@@ -222,6 +240,8 @@ contract Tasks is ITasks, Governed, SignedOnce {
         _requireWithin(terms.voters, 3, MAX_VOTERS, "voters");
         _requireWithin(terms.minSeats, 2, MAX_SEATS, "minSeats");
         _requireWithin(terms.toleranceMicronats, 0, MAX_TOLERANCE_MICRONATS, "toleranceMicronats");
+        _requireWithin(terms.earlyStoppingRounds, 0, MAX_ROUNDS, "earlyStoppingRounds");
+        _requireWithin(terms.minImprovementMicronats, 0, MAX_IMPROVEMENT_MICRONATS, "minImprovementMicronats");
         _requireWithin(terms.trainingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "trainingSeconds");
         _requireWithin(terms.committingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "committingSeconds");
         _requireWithin(terms.revealingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "revealingSeconds");

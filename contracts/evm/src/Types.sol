@@ -43,6 +43,9 @@ enum SeedStatus {
 /// - Accepted: at least half of the judges revealed a score at or above the negated tolerance.
 /// - Undecided: the judges that did not reveal could have made it Accepted.
 /// - Unscored: otherwise; too many judges revealed UNAVAILABLE.
+///
+/// One of two judges makes it Accepted alone only with a score above 0. If it passes the proposal with a lower score
+/// and the other judge fails it, it is Refused.
 enum Standing {
     None,
     Unscored,
@@ -70,6 +73,8 @@ enum Fault {
 /// @param voters The number of voters to draw. With fewer seats, all are drawn.
 /// @param minSeats The fewest seats with which a round may be requested.
 /// @param toleranceMicronats The largest loss increase that an accepted adapter may cause.
+/// @param earlyStoppingRounds The number of stagnant rounds in a row that end the task. Zero for never.
+/// @param minImprovementMicronats The lowest attested score that counts as an improvement.
 /// @param trainingSeconds The longest duration of Requested, and of Training.
 /// @param committingSeconds The longest duration of Committing.
 /// @param revealingSeconds The longest duration of Opening, and of Revealing.
@@ -86,6 +91,8 @@ struct Terms {
     uint8 voters;
     uint16 minSeats;
     uint32 toleranceMicronats;
+    uint32 earlyStoppingRounds;
+    uint32 minImprovementMicronats;
     uint32 trainingSeconds;
     uint32 committingSeconds;
     uint32 revealingSeconds;
@@ -101,6 +108,7 @@ struct Terms {
 /// @param lastPlayedAt The time at which the latest Final or Rejected round closed.
 /// @param endedAt The time at which the task ended.
 /// @param roundsPlayed The number of Final and Rejected rounds.
+/// @param stagnantRounds The number of rounds played since a round last improved the model or was voided.
 /// @param abortsInARow The number of aborted rounds since the last played round or `unpause`.
 /// @param isPaused Whether requests for rounds are refused.
 /// @param isCancelled Whether the council has cancelled the task.
@@ -109,6 +117,7 @@ struct TaskStatus {
     uint64 lastPlayedAt;
     uint64 endedAt;
     uint32 roundsPlayed;
+    uint16 stagnantRounds;
     uint8 abortsInARow;
     bool isPaused;
     bool isCancelled;
@@ -135,6 +144,7 @@ struct NodeView {
 /// @param roundsRequested The number of requested rounds.
 /// @param roundsClosed The number of closed rounds.
 /// @param roundsPlayed The number of Final and Rejected rounds.
+/// @param stagnantRounds The number of rounds played since a round last improved the model or was voided.
 /// @param isPaused Whether requests for rounds are refused.
 /// @param isCancelled Whether the council has cancelled it.
 /// @param parentDigest The digest that the next round starts from.
@@ -146,6 +156,7 @@ struct TaskView {
     uint32 roundsRequested;
     uint32 roundsClosed;
     uint32 roundsPlayed;
+    uint16 stagnantRounds;
     bool isPaused;
     bool isCancelled;
     bytes32 parentDigest;
@@ -217,7 +228,7 @@ struct ResultView {
 /// @param context The value that the messages of this phase must carry.
 /// @param deadline The last second of the phase. Zero once the round is closed.
 /// @param closedAt The time at which the round closed.
-/// @param isVoided Whether the council has taken the round's points back.
+/// @param isVoided Whether the council has taken the round's model and points back.
 /// @param seats The seated nodes, ascending.
 /// @param proposers The drawn proposers, in draw order.
 /// @param voters The drawn voters, in draw order.

@@ -155,6 +155,6 @@ contract AdvanceTest is Base {
         assertPhase(Phase.Revealing);
         vm.assertEq(c.points(0), 0);
         c.play();
-        vm.assertEq(rounds.pointsOf(other, 1), 160_000);
+        vm.assertEq(rounds.pointsOf(other, 1), 250_000);
     }
 }

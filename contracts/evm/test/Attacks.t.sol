@@ -98,7 +98,7 @@ contract AttacksTest is Funded {
         c.play();
         assertFaults(0, 0, 0);
         assertStanding(0, Standing.Accepted, 100_000);
-        vm.assertEq(c.points(3), 240_000);
+        vm.assertEq(c.points(3), 250_000);
     }
 
     function test_06_NodeWithoutCollateralGetsNoSeat() public {
@@ -148,7 +148,7 @@ contract AttacksTest is Funded {
         }
         c.play();
         c.finishTask();
-        vm.assertEq(treasury.claim(task, 1), 320 * TOKEN);
+        vm.assertEq(treasury.claim(task, 1), 500 * TOKEN);
         vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
     }
 
@@ -180,7 +180,7 @@ contract AttacksTest is Funded {
         c.finishTask();
         for (uint64 i; i < 4; ++i) {
             treasury.withdraw(task, node(i));
-            treasury.claim(task, i + 1);
+            if (i < 3) treasury.claim(task, i + 1);
         }
         treasury.refund(task, FUNDER);
         vm.assertEq(treasury.totalOwed(), 0);
@@ -191,7 +191,7 @@ contract AttacksTest is Funded {
         c.start(4, 4, 4);
         c.playWith(Phase.Training, first(3));
         assertFaults(only(3), 0, 0);
-        vm.assertEq(c.points(0), 200_000);
+        vm.assertEq(c.points(0), 250_000);
     }
 
     function test_15_GroupCannotChangeAndNodesCanExitBeforeNewcomerIsSeated() public {
@@ -222,6 +222,14 @@ contract AttacksTest is Funded {
         vm.assertEq(held(2), 80 * TOKEN);
     }
 
+    function test_Remains_OfThreeAVoterThatInventsAGainLetsPoisonIn() public {
+        task = c.startWithDefaults(3);
+        c.score(only(1), 0, 1);
+        c.score(only(2), 0, -8e6);
+        c.play();
+        vm.assertEq(c.accepted(), first(3));
+    }
+
     function test_Remains_NodesAdmittedBeforeTaskAreSeatedWithoutNoticePeriod() public {
         c.grow(6);
         vm.warp(block.timestamp + 1);
@@ -241,13 +249,13 @@ contract AttacksTest is Funded {
     function test_Remains_OneOfThreeVotersCanZeroRivalsEffectsWithoutEarningMore() public {
         c.start(3, 4, 4);
         c.play();
-        vm.assertEq(c.points(0), 100_000 + 133_333);
+        vm.assertEq(c.points(0), 333_333);
         c.start(3, 4, 4);
         c.score(only(0), 1, UNAVAILABLE_SCORE);
         c.score(only(0), 2, UNAVAILABLE_SCORE);
         c.play();
         assertStanding(1, Standing.Accepted, 0);
-        vm.assertEq(c.points(0), 100_000);
+        vm.assertEq(c.points(0), 333_333);
         assertFaults(0, 0, 0);
     }
 }

@@ -27,7 +27,7 @@ contract CancelTest is Base {
         vm.prank(COUNCIL);
         tasks.cancel(task);
         c.play();
-        vm.assertEq(c.points(0), 160_000);
+        vm.assertEq(c.points(0), 250_000);
         vm.assertEq(tasks.statusOf(task).endedAt, block.timestamp);
     }
 

@@ -12,10 +12,10 @@ contract ClaimTest is Funded {
     function testFuzz_AnyoneCanTriggerClaimToGroupOwnerOnlyOnce(address sender) public {
         c.finishTask();
         vm.expectEmit();
-        emit ITreasury.Claimed(task, 1, node(0), 160 * TOKEN);
+        emit ITreasury.Claimed(task, 1, node(0), 250 * TOKEN);
         vm.prank(sender);
         treasury.claim(task, 1);
-        vm.assertEq(token.balanceOf(node(0)), 160 * TOKEN);
+        vm.assertEq(token.balanceOf(node(0)), 250 * TOKEN);
         vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToClaim.selector, 1));
         treasury.claim(task, 1);
     }
@@ -36,6 +36,7 @@ contract ClaimTest is Funded {
 
     function test_GroupWithNegativePointsHasNothingToClaim() public {
         c.score(ALL, 0, -8e6);
+        c.play();
         c.play();
         c.finishTask();
         vm.assertTrue(c.points(0) < 0);

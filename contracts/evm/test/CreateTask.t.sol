@@ -33,19 +33,21 @@ contract CreateTaskTest is Base {
         _checkLimits(4, 3, 64, "voters");
         _checkLimits(5, 2, 256, "minSeats");
         _checkLimits(6, 0, 2_000_000, "toleranceMicronats");
-        _checkLimits(7, 60, 7 days, "trainingSeconds");
-        _checkLimits(8, 60, 7 days, "committingSeconds");
-        _checkLimits(9, 60, 7 days, "revealingSeconds");
-        _checkLimits(10, 60, 7 days, "attestingSeconds");
-        _checkLimits(11, 60, 30 days, "appealSeconds");
-        _checkLimits(12, 0, 30 days, "noticeSeconds");
-        _checkLimits(13, 0, block.timestamp + 90 days, "notBefore");
-        _refused(14, uint160(OUTSIDER), "gate");
+        _checkLimits(7, 0, 1000, "earlyStoppingRounds");
+        _checkLimits(8, 0, 2_000_000, "minImprovementMicronats");
+        _checkLimits(9, 60, 7 days, "trainingSeconds");
+        _checkLimits(10, 60, 7 days, "committingSeconds");
+        _checkLimits(11, 60, 7 days, "revealingSeconds");
+        _checkLimits(12, 60, 7 days, "attestingSeconds");
+        _checkLimits(13, 60, 30 days, "appealSeconds");
+        _checkLimits(14, 0, 30 days, "noticeSeconds");
+        _checkLimits(15, 0, block.timestamp + 90 days, "notBefore");
+        _refused(16, uint160(OUTSIDER), "gate");
     }
 
     function test_NoticePeriodMustCoverAppealWindowWithTreasury() public {
         c.useTreasury("TestToken.sol:TestToken", 0);
-        _checkLimits(12, APPEAL_SECONDS, 30 days, "noticeSeconds");
+        _checkLimits(14, APPEAL_SECONDS, 30 days, "noticeSeconds");
     }
 
     function test_MaxPhaseDurationsAreNotTruncated() public {

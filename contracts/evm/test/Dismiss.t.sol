@@ -11,7 +11,7 @@ contract DismissTest is Base {
         vm.prank(COUNCIL);
         registry.dismiss(node(3));
         c.play();
-        vm.assertEq(c.points(3), 340_000);
+        vm.assertEq(c.points(3), 250_000);
         vm.assertEq(c.nextSeats(), first(3));
     }
 

@@ -12,7 +12,7 @@ abstract contract DroppedMessages is Base {
         bytes32 parentDigest;
     }
 
-    int32 private constant TOLERANCE = 50_000;
+    int32 private constant TOLERANCE = int32(DEFAULT_TOLERANCE_MICRONATS);
 
     uint256[] private proposers;
     uint256[] private voters;
@@ -48,7 +48,7 @@ abstract contract DroppedMessages is Base {
         if (some.phase != Phase.Aborted) vm.assertTrue(some.phase == all.phase);
         if (some.phase == Phase.Final) {
             vm.assertEq(some.accepted & ~all.accepted, 0);
-            vm.assertLt(_count(all.accepted), 2 * _count(some.accepted));
+            vm.assertLt(2 * _count(all.accepted & ~some.accepted), c.size());
         }
         return (all.phase, some.phase);
     }
@@ -136,19 +136,19 @@ abstract contract DroppedMessages is Base {
     }
 }
 
-/// 20 seats, 7 proposers and 17 voters, so that some proposers vote and others do not.
+/// 20 seats, 16 proposers and 17 voters, so that some proposers vote and others do not.
 /// forge-config: default.fuzz.runs = 24
 /// forge-config: deep.fuzz.runs = 1000
 contract DroppedMessagesTest is DroppedMessages {
     function setUp() public override {
-        _draw(20, 7, 17);
+        _draw(20, 16, 17);
     }
 
     function testFuzz_DroppingVotesAbortsRoundOrKeepsOutcome(uint256 seed) public {
         _checkDroppedVotes(seed);
     }
 
-    function testFuzz_DroppingProposalsAbortsRoundOrKeepsOutcomeAndMostAcceptedProposals(uint256 seed) public {
+    function testFuzz_DroppingProposalsAbortsRoundOrKeepsOutcomeAndExcludesOnlyAMinority(uint256 seed) public {
         _checkDroppedProposals(seed);
     }
 
@@ -179,7 +179,67 @@ contract DroppedMessagesInTheLargestRoundTest is DroppedMessages {
         _checkDroppedVotes(seed);
     }
 
-    function testFuzz_DroppingProposalsAbortsRoundOrKeepsOutcomeAndMostAcceptedProposals(uint256 seed) public {
+    function testFuzz_DroppingProposalsAbortsRoundOrKeepsOutcomeAndExcludesOnlyAMinority(uint256 seed) public {
         _checkDroppedProposals(seed);
+    }
+}
+
+/// Votes within one of their threshold, and a relayer that drops up to three messages of one side. Random votes and
+/// random losses rarely meet there. A threshold that counted the arrived messages would let the other side win.
+/// forge-config: default.fuzz.runs = 48
+/// forge-config: deep.fuzz.runs = 1000
+contract DroppedMessagesNearThresholdsTest is Base {
+    function setUp() public override {
+        deploy(COUNCIL);
+    }
+
+    function testFuzz_DroppingOneSidesRevealsNeverReversesAStanding(uint256 seed) public {
+        // The last node's proposal is judged by all before it.
+        uint256 judges = 2 + _random(seed, "size", 8);
+        (uint256 supporters, uint256 dropped) = _split(seed, judges);
+        task = c.startWithDefaults(judges + 1);
+        c.score(~first(supporters), judges, -8e6);
+        c.playWith(Phase.Revealing, ~dropped);
+        if (c.phase() == Phase.Aborted) return;
+        assertPhase(Phase.Final);
+        vm.assertEq(c.accepted(), first(2 * supporters >= judges ? judges + 1 : judges));
+    }
+
+    function testFuzz_DroppingOneSidesAttestationsNeverReversesTheOutcome(uint256 seed) public {
+        (Phase outcome, bool hasHalf) = _attest(seed, -1);
+        if (outcome != Phase.Aborted) vm.assertEq(outcome == Phase.Final, hasHalf);
+    }
+
+    function testFuzz_DroppingOneSidesAttestationsNeverMakesARoundStagnant(uint256 seed) public {
+        (, bool hasHalf) = _attest(seed, 0);
+        if (hasHalf) vm.assertEq(tasks.statusOf(task).stagnantRounds, uint256(0));
+    }
+
+    function testFuzz_ARoundGoesOnExactlyIfAMinorityOfTheSeatsIsDropped(uint256 seed) public {
+        uint256 seats = 3 + _random(seed, "size", 20);
+        uint256 dropped = (seats - 1) / 2 + _random(seed, "dropped", 2);
+        task = c.startWithDefaults(seats);
+        c.playTo(_random(seed, "phase", 2) == 0 ? Phase.Training : Phase.Opening);
+        vm.assertEq(c.step(~first(nth(c.proposers(), dropped))) != Phase.Aborted, 2 * dropped < seats);
+    }
+
+    function _attest(uint256 seed, int32 objection) private returns (Phase outcome, bool hasHalf) {
+        uint256 voters = 3 + _random(seed, "size", 7);
+        (uint256 supporters, uint256 dropped) = _split(seed, voters);
+        task = c.startWithDefaults(voters);
+        c.playTo(Phase.Attesting);
+        c.attestAll(~first(supporters) & ~dropped, AGGREGATE, objection);
+        return (c.step(~dropped), 2 * supporters >= voters);
+    }
+
+    /// The first nodes are in favour: just enough, or one too few. The first or the last nodes are dropped.
+    function _split(uint256 seed, uint256 voters) private pure returns (uint256 supporters, uint256 dropped) {
+        supporters = (voters + 1) / 2 - _random(seed, "support", 2);
+        uint256 count = 1 + _random(seed, "dropped", voters < 6 ? voters / 2 : 3);
+        dropped = _random(seed, "side", 2) == 0 ? first(count) : first(count) << (voters - count);
+    }
+
+    function _random(uint256 seed, bytes32 label, uint256 options) private pure returns (uint256) {
+        return uint256(keccak256(abi.encode(seed, label))) % options;
     }
 }

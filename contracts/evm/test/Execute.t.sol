@@ -36,7 +36,8 @@ contract ExecuteTest is ActionSigning {
         execute(draft(address(tasks), "Unpause(uint64 task", abi.encodeCall(ITasks.unpause, (task)), 2));
         execute(draft(address(tasks), "Cancel(uint64 task", abi.encodeCall(ITasks.cancel, (task)), 2));
         string memory head = "CreateTask(bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,"
-            "uint8 voters,uint16 minSeats,uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
+            "uint8 voters,uint16 minSeats,uint32 toleranceMicronats,uint32 earlyStoppingRounds,"
+            "uint32 minImprovementMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
             "uint32 revealingSeconds,uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,"
             "uint64 notBefore,address gate";
         execute(draft(address(tasks), head, abi.encodeCall(ITasks.createTask, (c.terms())), 2));
@@ -48,7 +49,7 @@ contract ExecuteTest is ActionSigning {
         action.call = bytes.concat(action.call, hex"00");
         vm.expectRevert(abi.encodeWithSelector(Errors.UnknownAction.selector, ITasks.pause.selector));
         execute(action);
-        action.call = bytes.concat(IERC20.transfer.selector, new bytes(15 * 32));
+        action.call = bytes.concat(IERC20.transfer.selector, new bytes(17 * 32));
         vm.expectRevert(abi.encodeWithSelector(Errors.UnknownAction.selector, IERC20.transfer.selector));
         execute(action);
     }

@@ -36,7 +36,7 @@ contract GasTest is Base {
         c.attest(dissenter, "another", 0);
         _step(ALL);
         assertPhase(Phase.Final);
-        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 80);
+        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 16);
         _book();
         vm.prank(COUNCIL);
         rounds.voidRound(task, 1);
@@ -83,7 +83,7 @@ contract GasTest is Base {
         _step(0);
     }
 
-    /// All proposals are accepted, with different effects, so that every voter's ranking is evaluated in full.
+    /// All proposals are accepted, with scores that have to be sorted.
     function _scoreDescending() private {
         for (uint256 p; p < 256; ++p) {
             if (!c.isAwaited(p)) continue;

@@ -29,6 +29,7 @@ contract GasSnapshotTest is Base {
         _count();
         c.finishTask();
         for (uint64 group = 1; group <= 8; ++group) {
+            if (c.points(group - 1) == 0) continue;
             c.treasury().claim(task, group);
             _count();
         }

@@ -168,7 +168,7 @@ contract InvariantsTest is Funded {
         vm.assertTrue(rounds.earnedOf(1) + rounds.earnedOf(2) != 0);
     }
 
-    /// Checks that balances sum the unvoided rounds, no round exceeds `ROUND_POINTS`, and parents form a chain.
+    /// Checks that balances sum the unvoided rounds, no round exceeds `ROUND_POINTS`, and their models form a chain.
     function _checkRounds(uint64 each) private view {
         (uint32 requested, uint32 closed) = rounds.progressOf(each);
         vm.assertLe(requested - closed, tasks.statusOf(each).endedAt == 0 ? 1 : 0);
@@ -177,14 +177,17 @@ contract InvariantsTest is Funded {
         uint256 played;
         for (uint32 round = 1; round <= closed; ++round) {
             Header memory header = rounds.headerOf(each, round);
-            vm.assertEq(header.parentDigest, parent);
-            if (header.phase == Phase.Final) parent = header.aggregateDigest;
+            if (header.phase == Phase.Final && !header.isVoided) {
+                vm.assertEq(header.parentDigest, parent);
+                parent = header.aggregateDigest;
+            }
             if (header.phase != Phase.Aborted) ++played;
             if (header.isVoided) continue;
             uint256 given = _add(balances, rounds.resultsOf(each, round));
             vm.assertLe(given, header.phase == Phase.Final ? ROUND_POINTS : 0);
         }
         vm.assertEq(tasks.statusOf(each).roundsPlayed, played);
+        vm.assertEq(rounds.parentOf(each), parent);
         vm.assertLe(played, 3);
         uint256 earned;
         for (uint64 i; i < GROUPS; ++i) {

@@ -93,7 +93,7 @@ contract LensTest is Base {
         RoundView memory round = _round();
         _checkVoter(round, 0, VoteView(node(0), false, 0, false, new int32[](0)), 0, 0);
         _checkVoter(round, 1, VoteView(node(1), true, commitment, false, new int32[](0)), "another", -8e6);
-        _checkVoter(round, 2, VoteView(node(2), true, 0, true, c.reveal(2).scores), AGGREGATE, 1000);
+        _checkVoter(round, 2, VoteView(node(2), true, 0, true, c.reveal(2).scores), AGGREGATE, 100_000);
         vm.assertEq(abi.encode(round.results[0]), abi.encode(node(0), pointsOfTheSilent, Fault.Silent));
         vm.assertEq(abi.encode(round.results[15]), abi.encode(node(15), points, Fault.Broken));
         vm.assertEq(abi.encode(round.parentDigest, round.aggregateDigest), abi.encode(INITIAL_ADAPTER, AGGREGATE));

@@ -59,7 +59,7 @@ contract RequestRoundTest is Base {
             vm.assertTrue(c.seat(seatedNodes[i]).hasRevealed);
         }
         vm.assertEq(rounds.pointsOf(task, 5), 0);
-        vm.assertEq(c.points(0), 314_285 + 340_000 + 160_000);
+        vm.assertEq(c.points(0), 3 * 250_000);
     }
 
     function testFuzz_EveryGroupHasOneSeat(uint8[6] memory groups) public {

@@ -32,15 +32,13 @@ contract RulesTest {
         (proposerCount, voterCount) = (bound(proposerCount, 2, size), bound(voterCount, 2, size));
         Seat[] memory seats = new Seat[](size);
         for (uint256 i; i < size; ++i) {
-            seats[i] = Seat(_node(i), uint64(i + 1), _random(uint256(seed), i) % 2 == 0);
+            seats[i] = Seat(_node(i), uint64(i + 1));
         }
         (address[] memory proposers, address[] memory voters) = Rules.draw(seed, seats, proposerCount, voterCount);
         list = Rules.shuffle(seed, size);
 
-        for (uint256 pass; pass < 2; ++pass) {
-            for (uint256 i; i < size; ++i) {
-                if (seats[list[i]].isInDebt == (pass == 1)) expected.push(_node(list[i]));
-            }
+        for (uint256 i; i < size; ++i) {
+            expected.push(_node(list[i]));
         }
         _assertFirstExpected(proposers, proposerCount);
 
@@ -54,40 +52,25 @@ contract RulesTest {
         _assertFirstExpected(voters, voterCount);
     }
 
-    function testFuzz_EffectWithReplacedValueMatchesResorting(uint256 seed, uint8 count, uint8 judge) public pure {
-        int256[] memory values = new int256[](bound(count, 1, 9));
-        for (uint256 i; i < values.length; ++i) {
-            values[i] = int256(_random(seed, i) % 9) - 4;
-        }
-        int256[] memory sorted = _sortedCopy(values);
-        int256 removed = values[judge % values.length];
-        for (int256 inserted = -5; inserted <= 5; ++inserted) {
-            values[judge % values.length] = inserted;
-            vm.assertEq(Rules.effectWith(sorted, removed, inserted), Rules.effect(_sortedCopy(values)));
-        }
-    }
-
-    function testFuzz_PointsStayWithinTheirPools(uint256 seed) public pure {
+    function testFuzz_PointsStayWithinTheRoundsPoints(uint256 seed) public pure {
         Tally memory result = _randomTally(seed);
         int256 earned;
         for (uint256 p; p < result.verdicts.length; ++p) {
-            int256 points = Rules.proposerPoints(result, p);
+            int256 points = Rules.points(result, p);
             if (result.verdicts[p].standing == Standing.Accepted) vm.assertTrue(points >= 0);
-            else vm.assertTrue(points <= 0 && points >= -600_000);
+            else vm.assertTrue(points <= 0 && points >= -1_000_000);
             if (points > 0) earned += points;
         }
-        vm.assertTrue(earned <= 600_000);
-        for (uint256 i; i < result.ballots.length; ++i) {
-            int256 points = Rules.voterPoints(result, i);
-            vm.assertTrue(points >= 0 && points * int256(result.ballots.length) <= 400_000);
-        }
+        vm.assertTrue(earned <= 1_000_000);
     }
 
-    function testFuzz_OwnBallotDoesNotChangeProposerPoints(uint256 seed, uint256 otherSeed) public pure {
+    function testFuzz_OwnScoresDoNotChangePoints(uint256 seed, uint256 otherSeed) public pure {
         Tally memory result = _randomTally(seed);
-        int256 before = Rules.proposerPoints(result, 0);
+        result.ballots[0].hasRevealed = true;
+        int256 before = Rules.points(_tallyAgain(result), 0);
         result.ballots[0] = _randomBallot(otherSeed, 0, result.verdicts.length);
-        vm.assertEq(Rules.proposerPoints(_tallyAgain(result), 0), before);
+        result.ballots[0].hasRevealed = true;
+        vm.assertEq(Rules.points(_tallyAgain(result), 0), before);
     }
 
     function testFuzz_WithholdingABallotMovesEffectsOnlyTowardsZero(uint256 seed, uint8 voter) public pure {
@@ -139,10 +122,6 @@ contract RulesTest {
             uint256 entropy = _random(seed, p);
             ballot.scores[p] = entropy % 11 < 8 ? edges[entropy % 11] : int32(uint32(entropy % 16e6)) - 8e6;
         }
-    }
-
-    function _sortedCopy(int256[] memory values) private pure returns (int256[] memory) {
-        return Sorting.ascending(abi.decode(abi.encode(values), (int256[])));
     }
 
     function _assertFirstExpected(address[] memory actual, uint256 count) private {

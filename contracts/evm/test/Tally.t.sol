@@ -56,10 +56,10 @@ contract TallyTest is Base {
         assertFaults(0, 0, only(3));
     }
 
-    function test_ProposerWithholdingOwnVoteKeepsItsStanding() public {
+    function test_ProposerWithholdingOwnVoteKeepsItsStandingAndForfeitsItsShare() public {
         c.playWith(Phase.Revealing, first(3));
         assertStanding(3, Standing.Accepted, 400_000);
-        vm.assertEq(c.points(3), 195_000);
+        vm.assertEq(c.points(3), 0);
     }
 
     function test_RoundAbortsIfMissingVoteCouldDecideProposal() public {
@@ -109,10 +109,8 @@ contract TallyTest is Base {
         c.play();
         assertStanding(0, Standing.Accepted, 0);
         assertStanding(1, Standing.Refused, 0);
-        assertPhase(Phase.Final);
+        assertPhase(Phase.Rejected);
         assertFaults(0, 0, 0);
-        vm.assertEq(c.points(0), 300_000 + 200_000);
-        vm.assertEq(c.points(1), 200_000);
     }
 
     function test_SinglePoisonerCannotGetHonestProposalsRefused() public {

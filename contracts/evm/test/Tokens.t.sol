@@ -34,7 +34,7 @@ contract TokensTest is Funded {
         treasury.withdraw(task, node(1));
         treasury.refund(task, FUNDER);
         odd.blockAccount(address(0));
-        vm.assertEq(treasury.claim(task, 1), 160 * TOKEN);
+        vm.assertEq(treasury.claim(task, 1), 250 * TOKEN);
     }
 
     function test_TokenWithoutReturnValueIsSupported() public {
@@ -69,8 +69,8 @@ contract TokensTest is Funded {
         c.fund(FUNDER, 3e76);
         c.playWith(Phase.Training, first(3));
         c.finishTask();
-        vm.assertEq(treasury.claim(task, 1), 2e75 + 200 * TOKEN);
-        vm.assertEq(treasury.refund(task, FUNDER), 2e76 + 2000 * TOKEN);
+        vm.assertEq(treasury.claim(task, 1), 25e74 + 250 * TOKEN);
+        vm.assertEq(treasury.refund(task, FUNDER), 225e74 + 2250 * TOKEN);
     }
 
     function test_DirectTransferToTreasuryDoesNotChangeRefund() public {

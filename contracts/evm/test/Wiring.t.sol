@@ -11,7 +11,9 @@ contract WiringTest is Base {
         vm.expectRevert(Errors.OnlyTasks.selector);
         rounds.abort(task);
         vm.expectRevert(Errors.OnlyRounds.selector);
-        tasks.countRound(task, true, false);
+        tasks.countRound(task, true, true, false);
+        vm.expectRevert(Errors.OnlyRounds.selector);
+        tasks.recordVoiding(task);
     }
 
     function test_RevertWhen_TasksPointsToAnotherRoundsContract() public {

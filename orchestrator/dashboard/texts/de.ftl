@@ -1100,7 +1100,7 @@ terms-start = Keine Runde startet vor dem { $time }.
 terms-notice = Wartefrist für Verbünde, die später beitreten: { $time }
 terms-time = Fristen: { $training } für das Training, { $scoring } für Bewertung und Commit, je { $revealing } für Öffnung und Reveal sowie { $attesting } für die Attestierung.
 terms-tolerance = Ein Vorschlag wird angenommen, sofern er das Modell laut den Votern nicht deutlich verschlechtert (Effekt unter { $limit } Nats).
-terms-points = Eine finale Runde vergibt bis zu 1.000 Punkte: 600 an die Proposer, zu fast gleichen Teilen für gleich gute Vorschläge, und 400 an die Voter, deren Scores mit denen der anderen übereinstimmen. Nur ein abgelehnter Vorschlag kostet Punkte.
+terms-points = Eine finale Runde vergibt bis zu 1.000 Punkte, zu gleichen Anteilen an ihre Proposer. Ein angenommener Vorschlag erhält seinen Anteil, sofern der Verbund keine Stimme schuldig bleibt. Ein mehrheitlich abgelehnter kostet ebenso viel. Punkte belegen die Teilnahme, nicht den Aufwand oder den Wert der Daten.
 terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für einen defekten Adapter.
 terms-no-money = Die Aufgabe sieht keine Vergütung, Sicherheitsleistung oder Strafen vor.
 terms-council = Der Rat kann die Aufgabe pausieren oder beenden und hat nach einer Runde { $time } Zeit, ihre Punkte zu annullieren. Ein Verbund kann jederzeit aussteigen.
@@ -1308,7 +1308,7 @@ standing-reason-undecided = <strong>Unentschieden: Die fehlenden Stimmen hätten
 summary-round-voided = Der Rat hat die Punkte dieser Runde annulliert.
 points-awarded = Vergebene Punkte
 voided = annulliert
-points-lost = Jeder Wert umfasst Vorschlag und Abstimmung. Nur ein abgelehnter oder defekter Vorschlag kostet Punkte.
+points-lost = Nur ein Vorschlag, den eine Mehrheit als schädlich oder defekt bewertet hat, kostet Punkte.
 void = Runde annullieren …
 
 ## tasks/task.html

@@ -1103,7 +1103,7 @@ terms-start = No round starts before { $time }.
 terms-notice = Networks that join the consortium later have a notice period of { $time }.
 terms-time = Time limits: { $training } for training, { $scoring } for scoring and committing, { $revealing } each for opening and revealing, and { $attesting } for attesting.
 terms-tolerance = A proposal is accepted unless the voters find that it makes the model clearly worse (an effect below { $limit } nats).
-terms-points = A final round awards up to 1,000 points: 600 to the proposers, in nearly equal shares for equally good proposals, and 400 to the voters whose scores agree with the others'. Only a refused proposal loses points.
+terms-points = A final round awards up to 1,000 points, in equal shares for its proposers. An accepted proposal earns its share, unless its network owes a vote. One that a majority refuses costs as much. Points record participation, not effort or the value of data.
 terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken adapter.
 terms-no-money = The task has no payouts, collateral or fines.
 terms-council = The council can pause or cancel the task, and has { $time } after a round to void its points. A network can leave at any time.
@@ -1314,7 +1314,7 @@ standing-reason-undecided = <strong>Undecided: the missing votes could have chan
 summary-round-voided = The council voided this round's points.
 points-awarded = Points awarded
 voided = voided
-points-lost = Each value combines proposing and voting. Only a refused or broken proposal loses points.
+points-lost = Only a proposal that a majority found harmful or broken loses points.
 void = Void round …
 
 ## tasks/task.html

@@ -11,19 +11,20 @@ import {ITasks} from "./ITasks.sol";
 
 /// @title IRounds
 /// @notice The rounds of all tasks: their phases, the nodes' messages, and the points and faults that follow.
-/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `2`, and this contract. The node's signing
+/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `3`, and this contract. The node's signing
 /// key signs them: an account, or an ERC-1271 contract that responds within 100,000 gas. Anyone may submit them.
 ///
 /// A phase accepts messages up to and including its deadline. `advance` ends it once all have arrived, or after the
-/// deadline. With P drawn proposers and V drawn voters:
+/// deadline. With S seats, P drawn proposers, V drawn voters and the quorum Q = max(2, P - (S - 1) / 2):
 ///
 /// - Requested → Training if the seed is ready, also after the deadline. Otherwise Aborted, and the task is paused.
-/// - Training → Opening → Committing, each if more than P/2 proposers sent their message. Otherwise Aborted.
+/// - Training → Opening → Committing, each if at least Q proposers sent their message. Otherwise Aborted.
 /// - Committing → Revealing → the tally, each if more than V/2 voters sent their message. Otherwise Aborted.
-/// - The tally → Rejected if more than P/2 proposals are Refused or Broken. Attesting if none is Undecided, at least
-///   P/2 are Accepted, and more than P/2 are Accepted, Refused or Broken. Otherwise Aborted.
-/// - Attesting → Aborted unless more than V/2 voters attested the same digest. Final if at least V/2 gave that digest a
-///   score of 0 or more. Rejected if more than V/2 gave it a negative score. Otherwise Aborted.
+/// - The tally → Attesting if no proposal is Undecided, at least Q are Accepted, Refused or Broken, and at least
+///   max(1, P - S / 2) are Accepted, or both of two seats. Rejected if too many are Refused or Broken for that.
+///   Otherwise Aborted.
+/// - Attesting → Aborted unless more than V/2 voters attested the same digest. Final if at least V/2, and at least two,
+///   gave that digest a score of 0 or more. Rejected if too many gave it a negative score for that. Otherwise Aborted.
 ///
 /// Opened proposals are always listed ascending by proposer. Every message carries the round's `context`, which is the
 /// first 16 bytes of `keccak256(abi.encode(...))` of:
@@ -146,7 +147,7 @@ interface IRounds is IGoverned {
     /// @param closedAt The time of the block.
     event RoundClosed(uint64 indexed task, uint32 indexed round, Phase phase, bytes32 parentDigest, uint64 closedAt);
 
-    /// @notice Emitted when the council takes a round's points back.
+    /// @notice Emitted for each voided round, newest first. Its points are taken back, and its parent is restored.
     /// @param task The task's number.
     /// @param round The round's number.
     event RoundVoided(uint64 indexed task, uint32 indexed round);
@@ -176,8 +177,9 @@ interface IRounds is IGoverned {
     /// @param task The task's number.
     function abort(uint64 task) external;
 
-    /// @notice Takes back the points of a Final round. Its model and its faults stay.
-    /// @dev Only the council, once, within `appealSeconds` of the round's close.
+    /// @notice Takes back the model and the points of a Final round, and of every Final round that was built on it.
+    /// @dev Only the council, once, within `appealSeconds` of the round's close. An open round is aborted without
+    /// faults. Voided rounds keep their faults and still count as played, and a task that has ended stays ended.
     /// @param task The task's number.
     /// @param round The round's number.
     function voidRound(uint64 task, uint32 round) external;
@@ -240,7 +242,7 @@ interface IRounds is IGoverned {
 
     /// @notice Returns the task's current model.
     /// @param task The task's number.
-    /// @return The aggregate digest of the latest Final round, or the digest of the initial adapter.
+    /// @return The aggregate digest of the latest Final round that is not voided, or that of the initial adapter.
     function parentOf(uint64 task) external view returns (bytes32);
 
     /// @notice Returns the nodes that a request would seat now.

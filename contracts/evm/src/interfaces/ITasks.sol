@@ -9,7 +9,7 @@ import {IRegistry} from "./IRegistry.sol";
 /// @title ITasks
 /// @notice The fine-tuning tasks: their terms, their lifecycle, and the nodes that approve them.
 /// @dev Every function reverts with `TaskUnknown` for an unknown task. Approvals and revocations are signed by the
-/// node's signing key, and anyone may relay them. EIP-712 domain: name `Collegium`, version `2`, this contract.
+/// node's signing key, and anyone may relay them. EIP-712 domain: name `Collegium`, version `3`, this contract.
 interface ITasks is IGoverned {
     /// @notice Emitted when the council creates a task.
     /// @param task The task's number.
@@ -47,6 +47,10 @@ interface ITasks is IGoverned {
     /// @param task The task.
     event TaskCancelled(uint64 indexed task);
 
+    /// @notice Emitted before `TaskEnded` if `earlyStoppingRounds` stagnant rounds end a task that would have gone on.
+    /// @param task The task.
+    event TaskStoppedEarly(uint64 indexed task);
+
     /// @notice Emitted when a task ends. No round is open, and none can be requested.
     /// @param task The task.
     /// @param endedAt The time of the end, in unix seconds.
@@ -77,8 +81,14 @@ interface ITasks is IGoverned {
     /// @notice Counts a round that closed through `advance`, which may end or pause the task. Rounds contract only.
     /// @param task The task.
     /// @param isPlayed True for a Final or Rejected round, false for an Aborted one.
+    /// @param hasImproved Whether the round improved the model. A played round that did not is stagnant.
     /// @param mustPause Whether to pause the task without waiting for the fourth consecutive abort.
-    function countRound(uint64 task, bool isPlayed, bool mustPause) external;
+    function countRound(uint64 task, bool isPlayed, bool hasImproved, bool mustPause) external;
+
+    /// @notice Resets the count of stagnant rounds after a round was voided. Rounds contract only.
+    /// @dev Voiding aborts the open round, so a cancelled task that was waiting for it ends.
+    /// @param task The task.
+    function recordVoiding(uint64 task) external;
 
     /// @notice Records an admitted node's approval of a task's terms.
     /// @param approval The message. Its `expiry` limits the signature's validity, not the approval's.

@@ -42,9 +42,9 @@ library ActionHash {
         }
         if (selector != ITasks.createTask.selector) revert UnknownAction(selector);
         head = "CreateTask(bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,uint8 voters,"
-            "uint16 minSeats,uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
-            "uint32 revealingSeconds,uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,"
-            "uint64 notBefore,address gate";
-        return (head, 15);
+            "uint16 minSeats,uint32 toleranceMicronats,uint32 earlyStoppingRounds,uint32 minImprovementMicronats,"
+            "uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,uint32 attestingSeconds,"
+            "uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate";
+        return (head, 17);
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {SignedMath} from "@openzeppelin/contracts/utils/math/SignedMath.sol";
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 
 import {Seat} from "../RoundState.sol";
 import {
@@ -29,12 +29,10 @@ struct Ballot {
 /// @param proposer The proposer's account.
 /// @param standing The proposal's standing.
 /// @param effect The proposal's effect, in micronats.
-/// @param values The value of each judge's score, ascending. The judges are the drawn voters without the proposer.
 struct Verdict {
     address proposer;
     Standing standing;
     int256 effect;
-    int256[] values;
 }
 
 /// @notice The result of a round's vote.
@@ -56,27 +54,15 @@ struct Tally {
 /// Every threshold is a share of the nodes that were drawn, never of those whose messages arrived,
 /// so a relayer that drops votes can abort a round but cannot change its decision.
 library Rules {
-    /// @dev The points that the proposers of a Final round share.
-    int256 private constant PROPOSER_POINTS = 600_000;
-    /// @dev The points that the voters of a Final round share.
-    int256 private constant VOTER_POINTS = int256(ROUND_POINTS) - PROPOSER_POINTS;
-    /// @dev With fewer voters, a single other judge would decide the ranking that a voter is paid for.
-    uint256 private constant MIN_VOTERS_FOR_RANKING = 4;
-
-    /// @dev How the judges of one proposal voted. `failed` includes `broken`. UNAVAILABLE counts only in `judges`.
+    /// @dev How the judges of one proposal voted: the drawn voters without its proposer. `passed` includes `gained`,
+    /// the scores above 0. `failed` includes `broken`. UNAVAILABLE counts only in `judges`.
     struct VoteCount {
         uint256 judges;
         uint256 passed;
+        uint256 gained;
         uint256 failed;
         uint256 broken;
         uint256 missing;
-    }
-
-    /// @dev A voter's value for a proposal, and the proposal's effect with that value replaced by 0.
-    struct Comparison {
-        bool isScored;
-        int256 value;
-        int256 referenceEffect;
     }
 
     /// @notice Returns whether `count` is more than half of `total`.
@@ -87,6 +73,12 @@ library Rules {
     /// @notice Returns whether `count` is at least half of `total`.
     function isAtLeastHalf(uint256 count, uint256 total) internal pure returns (bool) {
         return 2 * count >= total;
+    }
+
+    /// @notice Returns how many proposals a round needs: those that remain if a minority of the seats sends none.
+    /// @dev That is a majority if every seat proposes. Otherwise a minority of the seats can be most of the proposers.
+    function proposalQuorum(uint256 proposers, uint256 seats) internal pure returns (uint256) {
+        return Math.max(2, Math.saturatingSub(proposers, (seats - 1) / 2));
     }
 
     // ------------------------------------------------------------------------------------------------------------ draw
@@ -108,7 +100,7 @@ library Rules {
     /// @param seats The round's seats.
     /// @param proposerCount The number of proposers to draw, at most `seats.length`.
     /// @param voterCount The number of voters to draw, at most `seats.length`.
-    /// @return proposers The first of the shuffled seats. Seats in debt are taken only if there are no others left.
+    /// @return proposers The first of the shuffled seats.
     /// @return voters The first of the remaining shuffled seats, followed by proposers if those are too few.
     function draw(bytes32 seed, Seat[] memory seats, uint256 proposerCount, uint256 voterCount)
         internal
@@ -116,28 +108,13 @@ library Rules {
         returns (address[] memory proposers, address[] memory voters)
     {
         uint256[] memory order = shuffle(seed, seats.length);
-        bool[] memory isProposer = new bool[](seats.length);
-
         proposers = new address[](proposerCount);
-        uint256 count;
-        for (uint256 i; i < order.length && count < proposerCount; ++i) {
-            if (seats[order[i]].isInDebt) continue;
-            proposers[count++] = seats[order[i]].node;
-            isProposer[i] = true;
+        for (uint256 i; i < proposerCount; ++i) {
+            proposers[i] = seats[order[i]].node;
         }
-        for (uint256 i; count < proposerCount; ++i) {
-            if (isProposer[i]) continue;
-            proposers[count++] = seats[order[i]].node;
-            isProposer[i] = true;
-        }
-
         voters = new address[](voterCount);
-        count = 0;
-        for (uint256 i; i < order.length && count < voterCount; ++i) {
-            if (!isProposer[i]) voters[count++] = seats[order[i]].node;
-        }
-        for (uint256 i; count < voterCount; ++i) {
-            voters[count++] = proposers[i];
+        for (uint256 i; i < voterCount; ++i) {
+            voters[i] = seats[order[(proposerCount + i) % seats.length]].node;
         }
     }
 
@@ -160,7 +137,7 @@ library Rules {
         for (uint256 p; p < proposers.length; ++p) {
             VoteCount memory votes = _countVotes(ballots, p, proposers[p], tolerance);
             int256[] memory values = _sortedValues(ballots, p, proposers[p], votes.judges);
-            result.verdicts[p] = Verdict(proposers[p], _standing(votes), effect(values), values);
+            result.verdicts[p] = Verdict(proposers[p], _standing(votes), effect(values));
         }
     }
 
@@ -173,22 +150,12 @@ library Rules {
         return _nearestToZero(values[(count - 1) / 2], values[count / 2]);
     }
 
-    /// @notice Returns the effect that a proposal would have if one judge's value were replaced.
-    /// @param values The judges' values, ascending.
-    /// @param removed The value to replace. It must occur in `values`.
-    /// @param inserted The value to put in its place.
-    function effectWith(int256[] memory values, int256 removed, int256 inserted) internal pure returns (int256) {
-        uint256 count = values.length;
-        if (count < 2) return 0;
-        int256 lower = _valueAfterReplacing(values, (count - 1) / 2, removed, inserted);
-        int256 upper = _valueAfterReplacing(values, count / 2, removed, inserted);
-        return _nearestToZero(lower, upper);
-    }
-
     // --------------------------------------------------------------------------------------------------------- outcome
 
     /// @notice Returns the phase that follows a tally: Attesting, Rejected or Aborted.
-    function phaseAfterTally(Tally memory result) internal pure returns (Phase) {
+    /// @param result The round's tally.
+    /// @param seats The number of seats.
+    function phaseAfterTally(Tally memory result, uint256 seats) internal pure returns (Phase) {
         uint256 accepted;
         uint256 refused;
         uint256 undecided;
@@ -200,88 +167,63 @@ library Rules {
         }
 
         uint256 drawn = result.drawnProposers;
-        if (isMajority(refused, drawn)) return Phase.Rejected;
+        // Up to half of the seats may be refused. Of two, that would let either make itself the whole model.
+        uint256 minAccepted = seats == 2 ? 2 : Math.max(1, Math.saturatingSub(drawn, seats / 2));
+        if (drawn - refused < minAccepted) return Phase.Rejected;
         if (undecided != 0) return Phase.Aborted;
-        if (isAtLeastHalf(accepted, drawn) && isMajority(accepted + refused, drawn)) return Phase.Attesting;
+        if (accepted >= minAccepted && accepted + refused >= proposalQuorum(drawn, seats)) return Phase.Attesting;
         return Phase.Aborted;
     }
 
     /// @notice Decides a round by its attestations.
     /// @param digests The digest that each drawn voter attested, or zero if it did not attest.
     /// @param scores The score that each drawn voter attested.
+    /// @param minImprovementMicronats The lowest score that counts as an improvement.
     /// @return outcome Final, Rejected or Aborted.
     /// @return aggregateDigest The digest of the new model if the outcome is Final, and zero otherwise.
-    function decide(bytes32[] memory digests, int32[] memory scores)
+    /// @return hasImproved Whether it is Final, and no majority attested that digest with less than the minimum.
+    function decide(bytes32[] memory digests, int32[] memory scores, uint32 minImprovementMicronats)
         internal
         pure
-        returns (Phase outcome, bytes32 aggregateDigest)
+        returns (Phase outcome, bytes32 aggregateDigest, bool hasImproved)
     {
         bytes32 digest = _majorityDigest(digests);
-        if (digest == 0) return (Phase.Aborted, 0);
+        if (digest == 0) return (Phase.Aborted, 0, false);
 
         uint256 good;
         uint256 bad;
+        uint256 belowMinimum;
         for (uint256 i; i < digests.length; ++i) {
             if (digests[i] != digest) continue;
             if (scores[i] >= 0) ++good;
             else ++bad;
+            if (scores[i] < int256(uint256(minImprovementMicronats))) ++belowMinimum;
         }
 
-        if (isAtLeastHalf(good, digests.length)) return (Phase.Final, digest);
-        if (isMajority(bad, digests.length)) return (Phase.Rejected, 0);
-        return (Phase.Aborted, 0);
+        // Half of the voters are enough, but never one alone.
+        uint256 minGood = Math.max(2, (digests.length + 1) / 2);
+        if (good >= minGood) return (Phase.Final, digest, !isMajority(belowMinimum, digests.length));
+        return (digests.length - bad < minGood ? Phase.Rejected : Phase.Aborted, 0, false);
     }
 
     // ---------------------------------------------------------------------------------------------------------- points
 
-    /// @notice Returns the points that a Final round gives for a proposal. They are negative for a harmful one.
-    /// @dev A proposal's weight is the tolerance plus its effect, and it earns its share of the sum of the weights. A
-    /// proposer without an opened proposal counts with an effect of 0, so leaving it out does not hand its share over.
+    /// @notice Returns the points that a Final round gives for a proposal: one share, none, or minus one.
+    /// @dev Every drawn proposer has the same share, and an unearned share goes to nobody. What a node says about the
+    /// others therefore never changes its own points.
     /// @param result The round's tally.
     /// @param index The proposal's position in `result.verdicts`.
-    function proposerPoints(Tally memory result, uint256 index) internal pure returns (int256) {
+    function points(Tally memory result, uint256 index) internal pure returns (int256) {
         Verdict memory verdict = result.verdicts[index];
-        if (!_isDecided(verdict.standing)) return 0;
-        int256 weight = result.tolerance + verdict.effect;
-        if (verdict.standing != Standing.Accepted) weight = SignedMath.min(weight, 0);
-        if (weight == 0) return 0;
+        int256 share = int256(ROUND_POINTS / result.drawnProposers);
+        // The median fails only if a majority of the judges failed it, so a tie costs nothing.
+        if (verdict.effect < -result.tolerance) return -share;
+        if (verdict.standing != Standing.Accepted) return 0;
 
-        int256 unopened = int256(result.drawnProposers - result.verdicts.length);
-        int256 rivals = _rivalWeights(result, index) + unopened * result.tolerance;
-        return PROPOSER_POINTS * weight / (int256(SignedMath.abs(weight)) + rivals);
-    }
-
-    /// @notice Returns the points that a Final round gives for a ballot. They are never negative.
-    /// @dev The voter's equal share is scaled by two fractions, both over the other nodes' decided proposals: how many
-    /// of its scores agree with the standing, and how well its scores rank the proposals.
-    /// @param result The round's tally.
-    /// @param index The ballot's position in `result.ballots`.
-    function voterPoints(Tally memory result, uint256 index) internal pure returns (int256) {
-        Ballot memory ballot = result.ballots[index];
-        if (!ballot.hasRevealed) return 0;
-
-        Comparison[] memory comparisons = new Comparison[](result.verdicts.length);
-        uint256 decided;
-        int256 agreed;
-        for (uint256 p; p < result.verdicts.length; ++p) {
-            Verdict memory verdict = result.verdicts[p];
-            if (verdict.proposer == ballot.voter || !_isDecided(verdict.standing)) continue;
-            int32 score = ballot.scores[p];
-            if (_agrees(score, verdict.standing, result.tolerance)) ++agreed;
-            Comparison memory comparison = comparisons[decided++];
-            comparison.isScored = score != UNAVAILABLE_SCORE;
-            comparison.value = _value(score);
-            comparison.referenceEffect = effectWith(verdict.values, comparison.value, 0);
+        for (uint256 i; i < result.ballots.length; ++i) {
+            if (result.ballots[i].voter == verdict.proposer && !result.ballots[i].hasRevealed) return 0;
         }
-        if (decided == 0) return 0;
-
-        (int256 right, int256 total) = _rankingGaps(comparisons, decided);
-        // A head start, so that a wrong ranking costs little where the proposals differ only by noise.
-        right += result.tolerance / 4;
-        total += result.tolerance / 4;
-        if (result.ballots.length < MIN_VOTERS_FOR_RANKING || total == 0) (right, total) = (1, 1);
-        int256 share = VOTER_POINTS / int256(result.ballots.length);
-        return share * agreed * right / (int256(decided) * total);
+        return share;
     }
 
     // --------------------------------------------------------------------------------------------------------- private
@@ -300,8 +242,9 @@ library Rules {
             if (!ballot.hasRevealed) {
                 ++votes.missing;
             } else if (score != UNAVAILABLE_SCORE) {
-                if (_passes(score, tolerance)) ++votes.passed;
+                if (score >= -tolerance) ++votes.passed;
                 else ++votes.failed;
+                if (score > 0) ++votes.gained;
                 if (score == BROKEN_SCORE) ++votes.broken;
             }
         }
@@ -311,6 +254,11 @@ library Rules {
         // Broken leads to a fine, so a single judge's vote is not enough.
         if (votes.broken >= 2 && isMajority(votes.broken, votes.judges)) return Standing.Broken;
         if (isMajority(votes.failed, votes.judges)) return Standing.Refused;
+        // One of two judges decides alone only if it measured a gain. Seeing no harm does not answer an objection.
+        if (votes.judges == 2 && votes.passed == 1 && votes.gained == 0) {
+            if (votes.failed == 1) return Standing.Refused;
+            return votes.missing == 1 ? Standing.Undecided : Standing.Unscored;
+        }
         if (isAtLeastHalf(votes.passed, votes.judges)) return Standing.Accepted;
         if (isAtLeastHalf(votes.passed + votes.missing, votes.judges)) return Standing.Undecided;
         return Standing.Unscored;
@@ -337,92 +285,11 @@ library Rules {
         return score;
     }
 
-    /// @dev Returns whether a score is a number within the tolerance. BROKEN and UNAVAILABLE lie below every tolerance.
-    function _passes(int32 score, int256 tolerance) private pure returns (bool) {
-        return score >= -tolerance;
-    }
-
-    /// @dev Returns whether a score is on the side of a decided standing.
-    function _agrees(int32 score, Standing standing, int256 tolerance) private pure returns (bool) {
-        if (score == UNAVAILABLE_SCORE) return false;
-        return _passes(score, tolerance) == (standing == Standing.Accepted);
-    }
-
-    function _isDecided(Standing standing) private pure returns (bool) {
-        return standing == Standing.Accepted || standing == Standing.Refused || standing == Standing.Broken;
-    }
-
     /// @dev Returns the number between `lower` and `upper` that is nearest to 0.
     function _nearestToZero(int256 lower, int256 upper) private pure returns (int256) {
         if (lower > 0) return lower;
         if (upper < 0) return upper;
         return 0;
-    }
-
-    /// @dev Returns `values[index]` as it would be after replacing `removed` with `inserted` and sorting again. Sorting
-    /// once for every voter and proposal would not fit into a block. The new entry at `index` is `inserted`, clamped
-    /// between the entries at `index - 1` and `index` of the list without `removed`.
-    function _valueAfterReplacing(int256[] memory values, uint256 index, int256 removed, int256 inserted)
-        private
-        pure
-        returns (int256)
-    {
-        if (index > 0) {
-            int256 floor = _valueAfterRemoving(values, index - 1, removed);
-            if (inserted < floor) return floor;
-        }
-        if (index < values.length - 1) {
-            int256 ceiling = _valueAfterRemoving(values, index, removed);
-            if (inserted > ceiling) return ceiling;
-        }
-        return inserted;
-    }
-
-    /// @dev Returns `values[index]` as it would be after taking one occurrence of `removed` out of the sorted list.
-    function _valueAfterRemoving(int256[] memory values, uint256 index, int256 removed) private pure returns (int256) {
-        return values[index] < removed ? values[index] : values[index + 1];
-    }
-
-    /// @dev Returns the sum of the positive weights of the opened proposals other than the one at `index`. Each is
-    /// weighed as if that one's proposer, where it is a drawn voter, had given it the highest score. No proposer can
-    /// therefore raise its own points by its vote.
-    function _rivalWeights(Tally memory result, uint256 index) private pure returns (int256 sum) {
-        address proposer = result.verdicts[index].proposer;
-        uint256 position;
-        while (position < result.ballots.length && result.ballots[position].voter != proposer) ++position;
-        bool isVoter = position < result.ballots.length;
-
-        for (uint256 p; p < result.verdicts.length; ++p) {
-            if (p == index) continue;
-            Verdict memory rival = result.verdicts[p];
-            int256 rivalEffect = isVoter
-                ? effectWith(rival.values, _value(result.ballots[position].scores[p]), SCORE_LIMIT_MICRONATS)
-                : rival.effect;
-            sum += SignedMath.max(0, result.tolerance + rivalEffect);
-        }
-    }
-
-    /// @dev Sums the gaps between the reference effects over all pairs of the first `count` comparisons. `total` covers
-    /// every pair, and `right` those pairs that the voter scored in the same order.
-    function _rankingGaps(Comparison[] memory comparisons, uint256 count)
-        private
-        pure
-        returns (int256 right, int256 total)
-    {
-        // At most 120 gaps of at most 16,000,000 are added, which cannot overflow.
-        unchecked {
-            for (uint256 i; i < count; ++i) {
-                Comparison memory a = comparisons[i];
-                for (uint256 j; j < i; ++j) {
-                    Comparison memory b = comparisons[j];
-                    bool isABetter = a.referenceEffect > b.referenceEffect;
-                    int256 gap =
-                        isABetter ? a.referenceEffect - b.referenceEffect : b.referenceEffect - a.referenceEffect;
-                    total += gap;
-                    if (a.isScored && b.isScored && (isABetter ? a.value > b.value : b.value > a.value)) right += gap;
-                }
-            }
-        }
     }
 
     /// @dev Returns the entry that makes up more than half of `digests`, or zero if there is none.

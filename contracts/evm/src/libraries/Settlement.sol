@@ -77,7 +77,7 @@ library Settlement {
             round.participants[nodes[i]].effectMicronats = effects[i];
         }
 
-        next = Rules.phaseAfterTally(result);
+        next = Rules.phaseAfterTally(result, round.seats.length);
         if (next == Phase.Attesting) {
             round.header.context = _context(abi.encode(round.header.context, standings, effects));
             _storePoints(round, result);
@@ -86,10 +86,11 @@ library Settlement {
         emit IRounds.Tallied(task, number, nodes, standings, effects);
     }
 
-    /// @notice Decides the round by its attestations, and stores the aggregate's digest if it is Final.
+    /// @notice Decides the round by its attestations, and stores the new model's digest and whether it has improved.
     /// @param round The round, at the end of Attesting.
+    /// @param minImprovementMicronats The lowest score that counts as an improvement.
     /// @return outcome Final, Rejected or Aborted.
-    function decide(Round storage round) external returns (Phase outcome) {
+    function decide(Round storage round, uint32 minImprovementMicronats) external returns (Phase outcome) {
         address[] memory voters = _voters(round);
         bytes32[] memory digests = new bytes32[](voters.length);
         int32[] memory scores = new int32[](voters.length);
@@ -97,7 +98,8 @@ library Settlement {
             digests[i] = round.participants[voters[i]].attestedDigest;
             scores[i] = round.participants[voters[i]].attestedMicronats;
         }
-        (outcome, round.header.aggregateDigest) = Rules.decide(digests, scores);
+        Header storage header = round.header;
+        (outcome, header.aggregateDigest, header.hasImproved) = Rules.decide(digests, scores, minImprovementMicronats);
     }
 
     /// @notice Adds the points of a Final round to the groups' balances.
@@ -110,13 +112,23 @@ library Settlement {
         }
     }
 
-    /// @notice Subtracts the points of a Final round from the groups' balances.
+    /// @notice Voids the Final rounds from the latest back to `first`, and emits `RoundVoided` for each.
     /// @param series The task's rounds.
-    /// @param round The round.
-    function revokePoints(Series storage series, Round storage round) external {
-        for (uint256 i; i < round.seats.length; ++i) {
-            Seat storage seat = round.seats[i];
-            _credit(series, seat.group, -round.participants[seat.node].points);
+    /// @param task The task's number.
+    /// @param first The number of a Final round that is not voided.
+    function voidFrom(Series storage series, uint64 task, uint32 first) external {
+        series.parentDigest = series.rounds[first].header.parentDigest;
+        for (uint32 number = series.closed; number >= first; --number) {
+            Round storage round = series.rounds[number];
+            if (round.header.phase != Phase.Final || round.header.isVoided) continue;
+
+            round.header.isVoided = true;
+            for (uint256 i; i < round.seats.length; ++i) {
+                Seat storage seat = round.seats[i];
+                _credit(series, seat.group, -round.participants[seat.node].points);
+            }
+
+            emit IRounds.RoundVoided(task, number);
         }
     }
 
@@ -174,10 +186,7 @@ library Settlement {
 
     function _storePoints(Round storage round, Tally memory result) private {
         for (uint256 i; i < result.verdicts.length; ++i) {
-            round.participants[result.verdicts[i].proposer].points += Rules.proposerPoints(result, i).toInt32();
-        }
-        for (uint256 i; i < result.ballots.length; ++i) {
-            round.participants[result.ballots[i].voter].points += Rules.voterPoints(result, i).toInt32();
+            round.participants[result.verdicts[i].proposer].points = Rules.points(result, i).toInt32();
         }
     }
 

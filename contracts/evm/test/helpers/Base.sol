@@ -4,13 +4,24 @@ pragma solidity ^0.8.30;
 import "../../src/Errors.sol" as Errors;
 import "./Consortium.sol";
 
-/// Four nodes that approve a task without a treasury. A default round credits them 160, 220, 280 and 340 thousand points.
+/// Four nodes that approve a task without a treasury. A default round credits each 250 thousand points.
 abstract contract Base {
     Consortium internal c;
     IRegistry internal registry;
     ITasks internal tasks;
     IRounds internal rounds;
     uint64 internal task;
+
+    /// Runs the test on a new task with the default terms, once for each size of consortium.
+    modifier atEverySize() {
+        uint8[6] memory sizes = [2, 3, 4, 8, 16, 32];
+        for (uint256 i; i < sizes.length; ++i) {
+            uint256 empty = vm.snapshotState();
+            task = c.startWithDefaults(sizes[i]);
+            _;
+            vm.revertToState(empty);
+        }
+    }
 
     function setUp() public virtual {
         deploy(COUNCIL);
@@ -20,6 +31,12 @@ abstract contract Base {
     function deploy(address council) internal {
         c = Consortium(vm.deployCode("Consortium.sol:Consortium", abi.encode(council)));
         (registry, tasks, rounds) = (c.registry(), c.tasks(), c.rounds());
+    }
+
+    /// The most nodes that are fewer than half, in their luckiest draw: all of them are proposers.
+    function largestMinority() internal view returns (uint256) {
+        uint256 proposers = c.proposers();
+        return proposers & first(nth(proposers, (c.size() - 1) / 2));
     }
 
     function assertPhase(Phase expected) internal view {

@@ -14,6 +14,7 @@ import {Approval, Attestation, Commit, Opening, Proposal, Reveal, Revocation, Ro
 import {GroupConsent} from "../../src/Messages.sol";
 import {Header, Participant, Results} from "../../src/RoundState.sol";
 import "../../src/Types.sol";
+import "./DefaultTerms.sol";
 import {bound, vm} from "./Vm.sol";
 
 uint256 constant TOKEN = 1e18;
@@ -74,7 +75,6 @@ contract Consortium {
 
     address private immutable council;
     bytes32 private seed = keccak256("seed");
-    /// With the default of 0, the proposers' points are proportional to their effects.
     uint32 private toleranceMicronats;
     /// Differences from the default score, which is 0.1 nats for node 0, 0.2 for node 1, and so on.
     mapping(uint256 voter => mapping(uint256 proposer => int256)) private bias;
@@ -124,7 +124,7 @@ contract Consortium {
         registry.rotate(Rotation(node(i), to, nonce, uint64(block.timestamp)), "");
     }
 
-    /// Returns the default terms: three rounds, four proposers and four voters.
+    /// Returns the terms of most tests: three rounds, four proposers, four voters and no early stopping.
     function terms() public view returns (Terms memory result) {
         (result.specDigest, result.initialAdapterDigest) = (keccak256("spec"), INITIAL_ADAPTER);
         (result.rounds, result.proposers, result.voters, result.minSeats) = (3, 4, 4, 2);
@@ -149,6 +149,18 @@ contract Consortium {
         grow(seats);
         Terms memory terms_ = terms();
         (terms_.proposers, terms_.voters) = (maxProposers, maxVoters);
+        return create(terms_, first(seats));
+    }
+
+    /// Creates a task with the product's default rules for the first `seats` nodes. Only two need a lower `minSeats`.
+    function startWithDefaults(uint256 seats) external returns (uint64) {
+        grow(seats);
+        Terms memory terms_ = terms();
+        (terms_.rounds, terms_.proposers, terms_.voters) = (DEFAULT_ROUNDS, DEFAULT_PROPOSERS, DEFAULT_VOTERS);
+        terms_.minSeats = seats == 2 ? 2 : DEFAULT_MIN_SEATS;
+        terms_.toleranceMicronats = DEFAULT_TOLERANCE_MICRONATS;
+        terms_.earlyStoppingRounds = DEFAULT_EARLY_STOPPING_ROUNDS;
+        terms_.minImprovementMicronats = DEFAULT_MIN_IMPROVEMENT_MICRONATS;
         return create(terms_, first(seats));
     }
 
@@ -267,7 +279,14 @@ contract Consortium {
         if (step(nodes) < Phase.Final) play();
     }
 
-    function attest(uint256 i, bytes32 aggregate, int32 value) external {
+    /// Attests for each of `nodes` that the phase is waiting for.
+    function attestAll(uint256 nodes, bytes32 aggregate, int32 value) external {
+        for (uint256 i; i < size; ++i) {
+            if (nodes & only(i) != 0 && isAwaited(i)) attest(i, aggregate, value);
+        }
+    }
+
+    function attest(uint256 i, bytes32 aggregate, int32 value) public {
         Attestation memory message = Attestation(node(i), task, round(), context(), aggregate, value);
         rounds.attest(message, sign(i + 1, digest(message)));
     }
@@ -378,7 +397,7 @@ contract Consortium {
     function typed(address verifier, string memory kind, bytes memory fields) public view returns (bytes32) {
         bytes32 domainType =
             keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)");
-        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("2"), block.chainid, verifier);
+        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("3"), block.chainid, verifier);
         bytes32 structHash = keccak256(abi.encodePacked(keccak256(bytes(kind)), fields));
         return keccak256(abi.encodePacked(hex"1901", keccak256(domain), structHash));
     }
@@ -466,7 +485,7 @@ contract Consortium {
     }
 
     function _attestation(uint256 i) private view returns (Attestation memory) {
-        return Attestation(node(i), task, round(), context(), AGGREGATE, 1000);
+        return Attestation(node(i), task, round(), context(), AGGREGATE, 100_000);
     }
 
     function _defaultScore(uint256 proposer) private pure returns (int256) {

@@ -176,7 +176,7 @@ def test_expiry_is_announced_weeks_ahead(
 
 
 def test_round_gas_is_not_underestimated() -> None:
-    assert measure_default_round() <= expiry_checks.ROUND_GAS
+    assert sum(measure_default_round(16)) <= expiry_checks.ROUND_GAS
 
 
 def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(

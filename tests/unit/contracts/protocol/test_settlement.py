@@ -23,15 +23,14 @@ def test_nodes_of_one_group_rotate_through_its_seat() -> None:
     assert [settlement.assign_seats(groups, number) for number in (1, 2, 3)] == [(B, C), (B, D), (A, B)]
 
 
-def test_nodes_with_negative_points_vote_first_and_propose_last() -> None:
-    (a, b, c, d, e), _ = settlement.draw(digest(7), NODES, {}, 5, 5)
-    assert settlement.draw(digest(7), NODES, {}, 2, 4) == ((a, b), (c, d, e, a))
-    assert settlement.draw(digest(7), NODES, {a: -1, b: 0, e: 9}, 2, 3) == ((b, c), (a, d, e))
-    assert settlement.draw(digest(7), NODES, {a: -1}, 16, 3) == ((b, c, d, e, a), (b, c, d))
+def test_proposers_vote_only_if_the_other_seats_are_too_few() -> None:
+    (a, b, c, d, e), _ = settlement.draw(digest(7), NODES, 5, 5)
+    assert settlement.draw(digest(7), NODES, 2, 4) == ((a, b), (c, d, e, a))
+    assert settlement.draw(digest(7), NODES, 16, 3) == ((a, b, c, d, e), (a, b, c))
 
 
 def test_every_permutation_of_seats_can_be_drawn() -> None:
-    assert len({settlement.draw(digest(seed), (A, B, C), {}, 3, 3) for seed in range(50)}) == 6
+    assert len({settlement.draw(digest(seed), (A, B, C), 3, 3) for seed in range(50)}) == 6
 
 
 @pytest.mark.parametrize(
@@ -62,6 +61,12 @@ def test_the_effect_is_the_median_nearest_to_zero(scores: list[int | None], effe
         ([5, 6, None], Standing.ACCEPTED, 5),
         ([5, 6, None, UNAVAILABLE], Standing.ACCEPTED, 0),
         ([5, -LIMIT], Standing.ACCEPTED, 0),
+        ([1, -11], Standing.ACCEPTED, 0),
+        ([0, -11], Standing.REFUSED, 0),
+        ([0, BROKEN], Standing.REFUSED, 0),
+        ([0, None], Standing.UNDECIDED, 0),
+        ([0, UNAVAILABLE], Standing.UNSCORED, 0),
+        ([0, 0, -11, -11], Standing.ACCEPTED, 0),
         ([5, UNAVAILABLE], Standing.ACCEPTED, 0),
         ([5, -LIMIT, None], Standing.UNDECIDED, 0),
         ([5, -LIMIT, UNAVAILABLE], Standing.UNSCORED, 0),
@@ -89,63 +94,62 @@ def make_votes(reveals: dict[str, list[int]], nodes: tuple[str, ...], tolerance:
     return Votes(nodes, nodes, nodes, reveals, tolerance)
 
 
-def test_proposers_are_paid_by_their_margin_above_the_threshold() -> None:
-    votes = Votes([A, B], [C, D], [A, B], {C: [200, 0], D: [200, 0]}, 100)
-    assert settlement.proposer_points(votes) == {A: 450_000, B: 150_000}
-
-
-def test_harm_beyond_the_tolerance_costs_its_share_rounded_towards_zero() -> None:
-    votes = Votes([A, B], [C, D], [A, B], {C: [500, -200], D: [500, -200]}, 100)
-    assert settlement.compute_points(votes) == {A: 600_000, B: -85_714, C: 200_000, D: 200_000}
-
-
-def test_one_micronat_of_harm_costs_next_to_nothing() -> None:
-    votes = Votes([A, B], [C, D], [A, B], {C: [-1, 0], D: [-1, 0]}, 50_000)
-    assert settlement.proposer_points(votes) == {A: 299_996, B: 300_003}
+@pytest.mark.parametrize("tolerance", [0, 100, 2_000_000])
+def test_accepted_proposals_earn_the_same_whatever_their_scores(tolerance: int) -> None:
+    reveals = dict.fromkeys((D, E), (LIMIT, -tolerance, -tolerance - 1))
+    votes = Votes([A, B, C], [D, E], [A, B, C], reveals, tolerance)
+    assert settlement.compute_points(votes) == {A: 333_333, B: 333_333, C: -333_333, D: 0, E: 0}
 
 
 @pytest.mark.parametrize("arrived", [(A, B), (A, B, C)], ids=["dropped", "file withheld"])
 def test_a_missing_rival_does_not_raise_the_pay_of_the_others(arrived: tuple[str, ...]) -> None:
     reveals = dict.fromkeys((D, E), (0, 0, UNAVAILABLE)[: len(arrived)])
     votes = Votes([A, B, C], [D, E], arrived, reveals, 100)
-    assert settlement.proposer_points(votes) == {A: 200_000, B: 200_000}
+    assert settlement.compute_points(votes) == {A: 333_333, B: 333_333, C: 0, D: 0, E: 0}
 
 
-def test_a_poisoner_that_withholds_its_reveal_loses_points_all_the_same() -> None:
-    votes = make_votes({node: [0, 0, 0, -LIMIT] for node in (A, B, C)}, (A, B, C, D))
-    assert settlement.compute_points(votes)[D] < -599_000
+@pytest.mark.parametrize(("score", "units"), [(0, 0), (-LIMIT, -250_000)])
+def test_a_withheld_reveal_forfeits_a_share_and_avoids_no_loss(score: int, units: int) -> None:
+    votes = make_votes({node: [0, 0, 0, score] for node in (A, B, C)}, (A, B, C, D))
+    assert settlement.compute_points(votes)[D] == units
 
 
-def test_downvoting_rivals_earns_least_and_gives_nobody_negative_points() -> None:
-    reveals = {A: [0, -LIMIT, -LIMIT + 1], B: [200, 0, 600], C: [200, 400, 0]}
-    assert settlement.compute_points(make_votes(reveals, (A, B, C))) == {
-        A: 120_000,
-        B: 253_333,
-        C: 253_333,
-    }
-
-
-def test_rejected_proposal_earns_nothing_with_two_seats() -> None:
-    votes = make_votes({A: [0, -101], B: [5, 0]}, (A, B))
-    assert settlement.proposer_points(votes) == {A: 300_000, B: 0}
+def test_a_tie_costs_no_points() -> None:
+    reveals = {A: [0, -LIMIT, -LIMIT], B: [200, 0, 0], C: [200, 400, 0]}
+    assert settlement.compute_points(make_votes(reveals, (A, B, C))) == {A: 333_333, B: 333_333, C: 0}
 
 
 @pytest.mark.parametrize(
-    ("ballot", "units"),
+    ("seats", "voters", "tolerated"),
+    [(0, 64, 0), (2, 64, 0), (3, 64, 1), (4, 64, 1), (32, 64, 15), (20, 7, 3), (256, 64, 31)],
+)
+def test_terms_tolerate_fewer_than_half_of_their_voters(seats: int, voters: int, tolerated: int) -> None:
+    assert settlement.count_tolerated_dishonest(seats, voters) == tolerated
+
+
+@pytest.mark.parametrize(
+    ("scores", "phase"),
+    [([0, 0], Phase.FINAL), ([LIMIT, -1], Phase.REJECTED), ([LIMIT], Phase.ABORTED), ([-1], Phase.ABORTED)],
+)
+def test_two_voters_must_agree(scores: list[int], phase: Phase) -> None:
+    assert settlement.decide_outcome([("x", score) for score in scores], 2)[0] is phase
+
+
+@pytest.mark.parametrize(
+    ("digests", "scores", "is_stagnant"),
     [
-        ([75, 0], 100_000),
-        ([1, 0], 100_000),
-        ([0, 0], 25_000),
-        ([0, 75], 25_000),
-        ([75, -101], 50_000),
-        ([75, UNAVAILABLE], 12_500),
-        ([-LIMIT + 1, BROKEN], 0),
+        ("", [], True),
+        ("xxxx", [-1, -1, -1, LIMIT], True),
+        ("xxxx", [4, 4, 4, LIMIT], True),
+        ("xxxx", [-LIMIT, -LIMIT, 5, 5], False),
+        ("xxx", [4, 4, 5], False),
+        ("xxxy", [4, 4, 5, 4], False),
     ],
 )
-def test_a_voter_is_paid_for_its_verdicts_and_its_ranking(ballot: list[int], units: int) -> None:
-    others = {address(number): [75, 0] for number in (6, 7, 8)}
-    votes = Votes([A, B], [C, *others], [A, B], others | {C: ballot}, 100)
-    assert settlement.voter_points(votes)[C] == units
+def test_only_a_majority_of_four_voters_makes_a_round_stagnant(
+    digests: str, scores: list[int], is_stagnant: bool
+) -> None:
+    assert settlement.is_stagnant(list(zip(digests, scores, strict=True)), 4, 5) is is_stagnant
 
 
 @pytest.mark.parametrize(
@@ -173,7 +177,7 @@ def test_the_tally_counts_four_drawn_proposers(standings: str, phase: Phase) -> 
         "?": Standing.UNDECIDED,
     }
     tallies = [ProposalTally(A, by_letter[letter], 0) for letter in standings]
-    assert settlement.phase_after_tally(tallies, 4) is phase
+    assert settlement.phase_after_tally(tallies, 4, 4) is phase
 
 
 @pytest.mark.parametrize(

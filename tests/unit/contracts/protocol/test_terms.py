@@ -6,7 +6,8 @@ import pytest
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.terms import DAY_S, InvalidTermsError, Terms, format_unix_time
+from contracts.protocol.terms import DAY_S, DEFAULT_TERMS, InvalidTermsError, Terms, format_unix_time
+from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import DEPLOYMENT, TERMS, another, terms_with
 
 DURATIONS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s")
@@ -81,3 +82,11 @@ def test_terms_round_trip_through_json() -> None:
 
 def test_out_of_range_timestamp_is_shown_as_a_number() -> None:
     assert format_unix_time(1 << 63) == f"unix time {1 << 63}"
+
+
+def test_the_solidity_attack_tests_use_the_default_terms() -> None:
+    source = (REPOSITORY / "contracts/evm/test/helpers/DefaultTerms.sol").read_text()
+    constants = {name.lower(): int(value) for name, value in re.findall(r"DEFAULT_(\w+) = (\w+);", source)}
+    assert constants == {
+        name: value for name, value in DEFAULT_TERMS.items() if not name.endswith(("_s", "gate"))
+    }
