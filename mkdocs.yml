@@ -116,6 +116,7 @@ nav:
       - explanation/comparison.md
       - explanation/inner-tier.md
       - explanation/labels.md
+      - explanation/weights.md
       - explanation/communication.md
       - security.md
       - explanation/privacy.md

@@ -232,9 +232,9 @@ class LossSums(_StrictModel):
         """Convert each data subset's loss sum and record count from NumPy arrays to this JSON-ready model."""
         return cls(
             loss_sums_nats=tuple(sums.loss_sums.tolist()),
-            records=tuple(sums.record_counts.tolist()),
+            records=tuple(map(int, sums.record_counts)),
             pooled_loss_sum_nats=sums.pooled_loss_sum,
-            pooled_records=sums.pooled_records,
+            pooled_records=int(sums.pooled_records),
         )
 
     def to_stratum_sums(self, strata: int) -> StratumSums:

@@ -17,7 +17,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, InvalidTaskSpecError, NonFiniteError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, next_parent, read_parent
-from contracts.task.proposal import decode_proposal, get_proposal_format
+from contracts.task.proposal import decode_proposal, get_proposal_format, weigh_proposals
 
 _MAX_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
@@ -25,11 +25,15 @@ _SPARE_BYTES = 1 << 30
 
 
 class AcceptedAdapter(NamedTuple):
-    """An adapter that goes into the aggregate, with its proposer and aggregation weight."""
+    """An adapter that goes into the aggregate, with its proposer."""
 
     node: str
     digest: str
-    weight: int = 1
+
+
+class _Proposal(NamedTuple):
+    data: Buffer
+    tensors: Tensors
 
 
 class _Artifact(NamedTuple):
@@ -81,7 +85,7 @@ class ArtifactChecks:
         self._parent: Parent | None = None
         self._proposal_bytes = get_proposal_format(self.spec).file_bytes
         self._round = 0
-        self._tensors: dict[str, Tensors] = {}
+        self._proposals: dict[str, _Proposal] = {}
 
     def check_initial_adapter(self, digest: str) -> None:
         """Check that the on-chain initial adapter is the spec's, and check its file's digest and tensors.
@@ -116,7 +120,7 @@ class ArtifactChecks:
             artifact = _Artifact("the adapter that was not accepted", digest, round_number, node)
             self._check_optional(artifact, self._proposal_bytes + _SPARE_BYTES)
         elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
-            self._adapter(self._load_parent(parent_digest, round_number), digest, round_number, node)
+            self._load_proposal(self._load_parent(parent_digest, round_number), digest, round_number, node)
             self._cache.put(inputs, digest)
 
     def check_report(self, round_number: int, node: str, digest: str) -> None:
@@ -151,9 +155,10 @@ class ArtifactChecks:
         if known := self._cache.get(inputs):
             return known
         parent = self._load_parent(parent_digest, round_number)
+        files = {digest: self._load_proposal(parent, digest, round_number, node) for node, digest in accepted}
+        weights = weigh_proposals(self.spec, files, lambda digest, size: files[digest].data[:size])
         contributions = [
-            Contribution(node, digest, self._adapter(parent, digest, round_number, node), weight)
-            for node, digest, weight in accepted
+            Contribution(node, digest, files[digest].tensors, weights[digest]) for node, digest in accepted
         ]
         try:
             aggregate = next_parent(self.spec, parent, contributions).digest
@@ -181,19 +186,19 @@ class ArtifactChecks:
             self._parent = self._read_parent(_Artifact("the parent's artifact", digest, round_number))
         return self._parent
 
-    def _adapter(self, parent: Parent, digest: str, round_number: int, node: str) -> Tensors:
+    def _load_proposal(self, parent: Parent, digest: str, round_number: int, node: str) -> _Proposal:
         if round_number != self._round:
             # Only one round's adapters stay mapped.
-            self._round, self._tensors = round_number, {}
-        if digest in self._tensors:
-            return self._tensors[digest]
+            self._round, self._proposals = round_number, {}
+        if digest in self._proposals:
+            return self._proposals[digest]
         artifact = _Artifact("the accepted adapter", digest, round_number, node)
         data = self._read_required(artifact, self._proposal_bytes)
         try:
-            self._tensors[digest] = decode_proposal(self.spec, parent.adapter, data)
+            self._proposals[digest] = _Proposal(data, decode_proposal(self.spec, parent.adapter, data))
         except InvalidAdapterError as error:
             raise artifact.mismatch("an adapter by the task's manifest", f"broken: {error}") from error
-        return self._tensors[digest]
+        return self._proposals[digest]
 
     def _check_parent(self, artifact: _Artifact) -> None:
         if not self._cache.get(inputs := ("parent", self._spec_digest, artifact.digest)):

@@ -374,13 +374,7 @@ class RoundChecks:
         self._settle(phase)
 
     def _accepted(self) -> list[AcceptedAdapter]:
-        accepted = [each for each in self.view.proposals if each.accepted]
-        effects = [each.effect_micronats for each in accepted]
-        weights = settlement.aggregation_weights(effects, self._artifacts.spec.aggregation)
-        return [
-            AcceptedAdapter(p.node, p.adapter_digest, weight)
-            for p, weight in zip(accepted, weights, strict=True)
-        ]
+        return [AcceptedAdapter(p.node, p.adapter_digest) for p in self.view.proposals if p.accepted]
 
     def _settle(self, phase: Phase) -> None:
         view, opened = self.view, self._submitted(Phase.OPENING)

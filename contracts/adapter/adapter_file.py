@@ -24,18 +24,20 @@ class FileTensors(Mapping[str, FloatArray]):
     Args:
         manifest: The tensors that the file must contain.
         path: A canonical adapter file.
+        start_bytes: The size of a header that precedes the adapter in the file.
 
     Raises:
         InvalidAdapterError: The file does not match the manifest.
         OSError: The file cannot be read.
     """
 
-    def __init__(self, manifest: Manifest, path: Path) -> None:
+    def __init__(self, manifest: Manifest, path: Path, start_bytes: int = 0) -> None:
         with path.open("rb") as file:
+            file.seek(start_bytes)
             chunks = iter(partial(file.read, _CHUNK_BYTES), b"")
-            manifest.check_file(path.stat().st_size, chunks)
+            manifest.check_file(max(0, path.stat().st_size - start_bytes), chunks)
             self._map = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-        self.data = memoryview(self._map)
+        self.data = memoryview(self._map)[start_bytes:]
         self._views = manifest.views(self.data)
 
     def subset(self, names: Iterable[str], prefix: str = "") -> Self:

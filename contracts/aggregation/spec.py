@@ -17,8 +17,8 @@ MAX_CONTRIBUTIONS = 16
 MILLION = 1_000_000
 _DEFAULT_RIDGE_MILLIONTHS = 50_000
 
-Weights = Literal["equal", "improvement"]
-"""How contributions are weighted: equally, or in proportion to their positive effect."""
+Weights = Literal["equal", "size"]
+"""How contributions are weighted: equally, or by their networks' sizes; see ``weights``."""
 
 Space = Literal["factors", "updates"]
 """What is averaged and compared: the stored tensors, or the LoRA updates B · A."""
@@ -53,10 +53,9 @@ class Mean(_Rule):
 
 
 class WeightedMean(_Rule):
-    """The weighted mean. With ``weights="equal"`` it is the same as ``mean``."""
+    """The mean, weighted by the networks' sizes."""
 
     rule: Literal["weighted_mean"]
-    weights: Weights = "improvement"
 
 
 class CoordinateMedian(_Rule):
@@ -171,7 +170,9 @@ OuterOptimiser = Annotated[NoOuterOptimiser | Momentum | Nesterov, Field(discrim
 def get_weighting(rule: AggregationRule) -> Weights:
     """Return how ``rule`` weights contributions; ``equal`` for rules without weights."""
     match rule:
-        case WeightedMean() | NormClippedMean() | MultiKrum() | GeometricMedian():
+        case WeightedMean():
+            return "size"
+        case NormClippedMean() | MultiKrum() | GeometricMedian():
             return rule.weights
         case _:
             return "equal"

@@ -45,13 +45,18 @@ class NetworkReportResponse(ResponseModel):
 
 
 class ReportResponse(ResponseModel):
-    """The training report of a proposal. `report` is null if it is missing or invalid."""
+    """The training report of a proposal. `report` is null if it is missing or invalid.
+
+    `weight_share` is the proposal's share of the round's total weight, from 0 to 1. It is null unless the
+    proposal is accepted, the task weights networks by size, and the hub has all accepted proposals' files.
+    """
 
     node: str
     node_name: str | None
     adapter_digest: str
     report_digest: str
     report: NetworkReportResponse | None
+    weight_share: float | None
 
 
 class AccuracyResponse(ResponseModel):

@@ -15,7 +15,6 @@ from typing import TypeGuard
 
 from eth_utils.crypto import keccak
 
-from contracts.aggregation.spec import AggregationRule, get_weighting
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
@@ -345,18 +344,6 @@ def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int, nu
     if accepted >= min_accepted and accepted + refused >= proposal_quorum(num_proposers, num_seats):
         return Phase.ATTESTING
     return Phase.ABORTED
-
-
-def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
-    """Return the aggregation weight of each accepted proposal, given their median scores (effects).
-
-    With ``improvement`` weighting, a weight is the effect if that is positive, and otherwise 0. All weights
-    are 1 for other rules, or if no effect is positive.
-    """
-    positive = tuple(max(0, each) for each in effects_micronats)
-    if get_weighting(rule) == "equal" or not any(positive):
-        return tuple(1 for _ in effects_micronats)
-    return positive
 
 
 def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:

@@ -54,6 +54,7 @@ class Feature(Enum):
     PRIVACY = "differential privacy", "privacy"
     UPDATE_SPACE = 'the aggregation space "updates"', "aggregation.space"
     COORDINATE_WISE = "coordinate_median or trimmed_mean", "aggregation.rule"
+    NETWORK_WEIGHTS = "weighting networks by size", "aggregation.rule"
     OUTER_OPTIMISER = "an outer optimiser", "outer_optimiser"
     # Of a model.
     FLOAT32 = "a causal language model in float32", ""
@@ -109,6 +110,7 @@ CONFLICTS = (
     Conflict((_F.GRADIENT_AVERAGING, _F.PRIVACY), "its gradients get no noise"),
     Conflict((_F.EPOCHS, _F.PRIVACY), "the steps would depend on the data; set only steps"),
     Conflict((_F.SITE_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "equal"'),
+    Conflict((_F.NETWORK_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "mean", or equal weights'),
     Conflict((_F.VOTE_LIMIT, _F.PRIVACY), "one patient would displace others; remove it"),
     Conflict((_F.STRATUM_WEIGHTS, _F.PRIVACY), 'frequencies depend on the data; use "examples"'),
     Conflict((_F.SHARED_GRADIENTS, _F.REQUIRED_PRIVACY), "gradients get no noise; set it to false"),

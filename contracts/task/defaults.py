@@ -69,7 +69,7 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
             "rounds": DRAFT_EARLY_STOPPING.rounds,
             "min_improvement": DRAFT_EARLY_STOPPING.min_improvement_micronats / 1e6,
         },
-        "aggregation": {"rule": "mean"},
+        "aggregation": {"rule": "weighted_mean"},
     }
     if get_setting(given, "adapter.method", method) in _LORA_METHODS:
         settings["adapter"] |= {"rank": 16, "alpha": 2 * _get_number(given, "adapter.rank", 16)}
@@ -194,6 +194,7 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
         },
         "privacy": {"sample_rate": round(rate, 5), "max_records_per_patient": 8, "vote_clip_nats": 1.0},
         "early_stopping": None,
+        "aggregation": {"rule": "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,
     }

@@ -1,44 +1,101 @@
 """Proposal files: how a network's trained adapter is sent to the other networks.
 
-The task's ``compression`` selects the format: the adapter's safetensors file, or a delta file. Every party
-writes, validates and reads proposals through this module.
+The task's ``compression`` selects the format: the adapter's safetensors file, or a delta file. If the task
+weights networks by size, a header with the network's number of records comes first. Every party writes,
+validates and reads proposals through this module.
 
 Example:
     ```python
-    data = b"".join(iter_proposal_chunks(spec, parent, trained))
+    data = b"".join(iter_proposal_chunks(spec, parent, trained, records=1_200))
     proposed = decode_proposal(spec, parent, data)  # what voters score and aggregate
     ```
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.delta_file import DeltaFormat
-from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.adapter.manifest import Buffer, ChunkReader, Manifest, Tensors
 from contracts.adapter.quantization import ReadRange
 from contracts.aggregation.blocks import require_ieee_arithmetic
 from contracts.aggregation.exact_products import single_threaded_blas
+from contracts.aggregation.spec import get_weighting
+from contracts.aggregation.weights import compute_network_weights
+from contracts.errors import InvalidAdapterError, NonCanonicalFileError
 from contracts.task import TaskSpec
 from contracts.task.compression import QuantizedDelta
 
 _CHUNK_BYTES = 1 << 20
+_HEADER_BYTES = 8
 
-FileFormat = Manifest | DeltaFormat
+
+class ProposalFormat(NamedTuple):
+    """The layout of one task's proposal files.
+
+    Attributes:
+        header_bytes: The size of the network's record count, of which every value is valid; 0 without one.
+        body: The format of the adapter that follows.
+    """
+
+    header_bytes: int
+    body: Manifest | DeltaFormat
+
+    @property
+    def file_bytes(self) -> int:
+        """Exact size of every file."""
+        return self.header_bytes + self.body.file_bytes
+
+    def check_file(self, size_bytes: int, chunks: Iterable[Buffer], *, digest: str | None = None) -> None:
+        """Validate a streamed file without decoding it.
+
+        Args:
+            size_bytes: The file's total size.
+            chunks: The file's contents, in chunks of any size.
+            digest: The expected SHA-256, or None to skip that check.
+
+        Raises:
+            InvalidAdapterError: A check failed; the subclass tells which.
+        """
+        if not self.header_bytes:
+            self.body.check_file(size_bytes, chunks, digest=digest)
+            return
+        if size_bytes != self.file_bytes:
+            raise NonCanonicalFileError(
+                f"the proposal has {size_bytes} bytes, but this task's have {self.file_bytes}, "
+                f"of which the first {self.header_bytes} state the network's size"
+            )
+        file = ChunkReader(chunks, digest)
+        file.read(self.header_bytes)
+        body = file.iter_read(self.body.file_bytes)
+        try:
+            self.body.check_file(self.body.file_bytes, body)
+        except InvalidAdapterError:
+            # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
+            for _ in body:
+                pass
+            file.check_digest()
+            raise
+        file.check_digest()
+
+
+FileFormat = Manifest | ProposalFormat
 """Gives a file's exact size (``file_bytes``), and validates a streamed file (``check_file``)."""
 
 
-def get_proposal_format(spec: TaskSpec) -> FileFormat:
+def get_proposal_format(spec: TaskSpec) -> ProposalFormat:
     """Return the file format in which nodes submit trained adapters: a quantized delta, or safetensors.
 
     The format gives a file's exact size, and validates a file without needing any other adapter.
     """
+    header_bytes = _HEADER_BYTES if get_weighting(spec.aggregation) == "size" else 0
     if isinstance(spec.compression, QuantizedDelta):
-        return DeltaFormat(spec.manifest, spec.compression.bits)
-    return spec.manifest
+        return ProposalFormat(header_bytes, DeltaFormat(spec.manifest, spec.compression.bits))
+    return ProposalFormat(header_bytes, spec.manifest)
 
 
-def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> Iterator[Buffer]:
+def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors, records: int) -> Iterator[Buffer]:
     """Serialize a trained adapter for submission, and yield the file's bytes one tensor at a time.
 
     If the task uses compression, the file holds the quantized difference to ``parent``. On one machine,
@@ -48,12 +105,17 @@ def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> I
         spec: The task.
         parent: The adapter that the round started from, without momentum.
         adapter: The trained adapter.
+        records: The network's training records, or 0 if they are withheld. The file states two significant
+            digits, and only if the task weights networks by size.
 
     Raises:
         InvalidAdapterError: ``adapter`` does not match the task's tensor names and shapes, is not finite, or
             is too far from ``parent`` to be compressed.
     """
-    file_format = get_proposal_format(spec)
+    header_bytes, file_format = get_proposal_format(spec)
+    if header_bytes:
+        rounded = records - records % 10 ** max(0, len(str(records)) - 2)
+        yield rounded.to_bytes(header_bytes, "little")
     if isinstance(file_format, Manifest):
         yield from file_format.iter_chunks(adapter)
         return
@@ -79,10 +141,10 @@ def decode_proposal(spec: TaskSpec, parent: Tensors, data: Buffer) -> Tensors:
         InvalidAdapterError: The file is malformed.
         FloatingPointModeError: This process does not follow IEEE 754.
     """
-    file_format = get_proposal_format(spec)
+    header_bytes, file_format = get_proposal_format(spec)
+    view = memoryview(data)[header_bytes:]
     if isinstance(file_format, Manifest):
-        return file_format.decode(data)
-    view = memoryview(data)
+        return file_format.decode(view)
     return _decode_delta(file_format, parent, len(view), lambda start, size: view[start : start + size])
 
 
@@ -98,16 +160,34 @@ def open_proposal(spec: TaskSpec, parent: Tensors, path: Path) -> Tensors:
         InvalidAdapterError: The file is malformed.
         OSError: The file cannot be read.
     """
-    file_format = get_proposal_format(spec)
+    header_bytes, file_format = get_proposal_format(spec)
     if isinstance(file_format, Manifest):
-        return FileTensors(file_format, path)
+        return FileTensors(file_format, path, header_bytes)
 
     def read(start: int, size_bytes: int) -> bytes:
         with path.open("rb") as file:
-            file.seek(start)
+            file.seek(header_bytes + start)
             return file.read(size_bytes)
 
-    return _decode_delta(file_format, parent, path.stat().st_size, read)
+    return _decode_delta(file_format, parent, max(0, path.stat().st_size - header_bytes), read)
+
+
+def weigh_proposals(
+    spec: TaskSpec, digests: Iterable[str], read_start: Callable[[str, int], Buffer]
+) -> dict[str, int]:
+    """Return the weights of a round's accepted proposals in the aggregate, by digest.
+
+    Args:
+        spec: The task.
+        digests: The accepted proposals' digests. Duplicates count once.
+        read_start: Given a digest and a number, returns that many bytes from the start of the file. It is not
+            called if the task weights networks equally.
+    """
+    if not (header_bytes := get_proposal_format(spec).header_bytes):
+        return dict.fromkeys(digests, 1)
+    return compute_network_weights(
+        {digest: int.from_bytes(read_start(digest, header_bytes), "little") for digest in digests}
+    )
 
 
 def _decode_delta(file_format: DeltaFormat, parent: Tensors, size_bytes: int, read: ReadRange) -> Tensors:

@@ -19,6 +19,7 @@ from contracts.aggregation.spec import (
     AggregationRule,
     NoOuterOptimiser,
     OuterOptimiser,
+    get_weighting,
 )
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
@@ -150,6 +151,7 @@ class TaskSpec(SpecModel):
             Feature.PRIVACY: self.privacy is not None,
             Feature.UPDATE_SPACE: self.aggregation.space == "updates",
             Feature.COORDINATE_WISE: self.aggregation.rule in COORDINATE_WISE_RULES,
+            Feature.NETWORK_WEIGHTS: get_weighting(self.aggregation) == "size",
             Feature.OUTER_OPTIMISER: not isinstance(self.outer_optimiser, NoOuterOptimiser),
         }
 

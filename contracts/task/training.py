@@ -77,8 +77,7 @@ class Training(SpecModel):
         gradient_averaging: Make every step an inner round, in which the sites send the gradient of one batch
             and the network's server runs the optimiser, whose state lasts for the round. All sites then take
             the steps of a site of average size. Each hospital's policy must allow this.
-        site_weights: Whether a network weights the sites by their number of examples, or equally.
-        max_site_weight: A site with more examples is weighted as if it had this many.
+        site_weights: Whether a network weights the sites by their capped number of examples, or equally.
     """
 
     trainer: TrainerName = BUILTIN_TRAINER
@@ -91,7 +90,6 @@ class Training(SpecModel):
     min_inner_steps: Steps = 10
     gradient_averaging: bool = False
     site_weights: Literal["examples", "equal"] = "examples"
-    max_site_weight: Annotated[int, Field(ge=1, le=100_000_000)] = 10_000
     batch_size: Annotated[int, Field(ge=1, le=4096)]
     micro_batch_size: Annotated[int, Field(ge=1, le=4096)] | None = None
     learning_rate: Annotated[float, Field(gt=0, le=1)]

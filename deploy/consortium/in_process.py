@@ -27,12 +27,12 @@ from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.errors import InnerJobError
+from tier_global.node.inner import read_training_result
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError
 from tier_local.files import mmap_copy
 from tier_local.messages import JOB_KIND_LABELS
-from tier_local.report import ADAPTER_FILE
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.site.settings import SITE_LOG_FILE
 
@@ -122,7 +122,7 @@ class InProcessConsortium:
                 if tally.accepted
             ]
             digest = scoring.write_next_parent(state.files, spec, parent.digest, accepted)
-            candidate = scoring.describe_next_parent(spec, parent.digest, accepted, digest)
+            candidate = scoring.describe_next_parent(state.files, spec, parent.digest, accepted, digest)
             attestations = [(digest, self._attest(state, node, candidate)) for node in voters]
             phase, _ = settlement.decide_outcome(attestations, len(voters))
             improvement = compute_improvement(state.number, attestations, len(voters)).improvement_micronats
@@ -148,8 +148,9 @@ class InProcessConsortium:
     def _propose(self, state: "_Round", node: str) -> scoring.ProposalEntry:
         with self._start_job(state, node, "train") as (job, files, out):
             self.backends[state.names[node]].train(job, files, out)
-            trained = self._spec.manifest.decode(mmap_copy(out / ADAPTER_FILE))
-        digest = state.files.write_proposal(self._spec, state.parent, trained)
+            trained = read_training_result(out)
+        adapter = self._spec.manifest.decode(trained.adapter)
+        digest = state.files.write_proposal(self._spec, state.parent, adapter, trained.records)
         return scoring.load_proposal_entry(state.files, self._spec, state.parent, node, digest)
 
     def _vote(self, state: "_Round", node: str, entries: Sequence[scoring.ProposalEntry]) -> tuple[int, ...]:

@@ -15,7 +15,7 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.rounds.reports import read_report
+from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
@@ -60,10 +60,15 @@ def list_reports(
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
+        spec_digest = require_task(unit, task).terms.spec_digest
     store = services[ArtifactService].store
+    shares = compute_weight_shares(store, spec_digest, state)
     found = (
         ReportResponse.from_source(
-            each, node_name=names.get(each.node), report=read_report(store, each.report_digest)
+            each,
+            node_name=names.get(each.node),
+            report=read_report(store, each.report_digest),
+            weight_share=shares.get(each.node),
         )
         for each in state.proposals
     )

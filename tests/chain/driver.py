@@ -44,12 +44,13 @@ from contracts.protocol.messages import (
     Rotation,
 )
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Standing, aggregation_weights
+from contracts.protocol.settlement import Standing
 from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import RoundView, calldata
 from contracts.task import TaskSpec
 from contracts.task.parent import next_parent, read_parent
+from contracts.task.proposal import decode_proposal, get_proposal_format, weigh_proposals
 from tests.chain.anvil import Anvil
 from tests.support.task_specs import task_spec
 from tests.support.views import Views
@@ -317,6 +318,8 @@ class ChainDriver:
     def openings(self, task: int, number: int, script: RoundScript) -> list[Opening]:
         """Return the participating proposers' openings, and store their artifacts."""
         view = self.view(task, number)
+        # In a task that is weighted by size, each network states the first bytes of its address.
+        header_bytes = get_proposal_format(self.specs[task]).header_bytes
         return [
             Opening(
                 node=node,
@@ -326,7 +329,8 @@ class ChainDriver:
                 adapter_digest=self.store(
                     f"no adapter of {node}".encode()
                     if node in script.broken
-                    else adapter_file(int(node, 16), number)
+                    else bytes.fromhex(node[2:6]).ljust(8, b"\0")[:header_bytes]
+                    + adapter_file(int(node, 16), number)
                 ),
                 report_digest=self.store(f"report of {node} for {task}/{number}".encode()),
             )
@@ -377,17 +381,14 @@ class ChainDriver:
         view = self.view(task, number)
         spec = self.specs[task]
         accepted = [p for p in view.proposals if p.standing is Standing.ACCEPTED]
-        weights = aggregation_weights([p.effect_micronats for p in accepted], spec.aggregation)
-        contributions = [
-            Contribution(
-                proposal.node,
-                digest := (instead or {}).get(proposal.adapter_digest, proposal.adapter_digest),
-                MANIFEST.decode(self.path(digest).read_bytes()),
-                weight,
-            )
-            for proposal, weight in zip(accepted, weights, strict=True)
-        ]
+        digests = {p.node: (instead or {}).get(p.adapter_digest, p.adapter_digest) for p in accepted}
+        files = {digest: self.path(digest).read_bytes() for digest in digests.values()}
+        weights = weigh_proposals(spec, files, lambda digest, size: files[digest][:size])
         parent = read_parent(spec, view.parent_digest, self.path(view.parent_digest).read_bytes())
+        contributions = [
+            Contribution(node, digest, decode_proposal(spec, parent.adapter, files[digest]), weights[digest])
+            for node, digest in digests.items()
+        ]
         return bytes(next_parent(spec, parent, contributions).data)
 
     # --- artifacts

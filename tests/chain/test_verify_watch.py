@@ -326,7 +326,7 @@ def test_cache_hits_only_for_identical_inputs(driver: ChainDriver, monkeypatch: 
         assert aggregate(view.parent_digest, one, two) == digest
         for inputs in (
             (view.parent_digest, one),
-            (view.parent_digest, one, two._replace(weight=2)),
+            (view.parent_digest, one, two._replace(digest=ZERO_DIGEST)),
             (view.aggregate_digest, one, two),
         ):
             with pytest.raises(MismatchError, match="missing"):

@@ -6,7 +6,7 @@ chain adapter, so a round played here also exercises that.
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
@@ -29,7 +29,7 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.messages import ZERO_ADDRESS, Approval, Attestation, GroupConsent, Opening, Reveal
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Standing, aggregation_weights
+from contracts.protocol.settlement import Standing
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
@@ -416,19 +416,16 @@ class World:
 
     def aggregate_of_accepted(self, task: int, number: int) -> bytes:
         """Return the aggregate of the stored adapters that the chain accepted."""
-        contributions, effects_micronats = [], []
+        contributions = []
         view = self.views.round(task, number)
         for proposal in view.proposals:
             if proposal.standing == Standing.ACCEPTED:
                 digest = proposal.adapter_digest
                 tensors = MANIFEST.decode(self.artifact_path(digest).read_bytes(), digest=digest)
                 contributions.append(Contribution(proposal.node, digest, tensors))
-                effects_micronats.append(proposal.effect_micronats)
         spec, parent_digest = self.specs[task], view.parent_digest
         parent = read_parent(spec, parent_digest, self.artifact_path(parent_digest).read_bytes())
-        weights = aggregation_weights(effects_micronats, spec.aggregation)
-        weighted = [replace(each, weight=w) for each, w in zip(contributions, weights, strict=True)]
-        return next_parent(spec, parent, weighted).data
+        return next_parent(spec, parent, contributions).data
 
     def attest_all(self, task: int, number: int, script: Script) -> None:
         """Store the aggregate, and submit an attestation for every drawn voter that is not silent."""

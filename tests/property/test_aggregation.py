@@ -180,7 +180,7 @@ def test_krum_and_multi_krum_match_exact_arithmetic(
     best = run_rule({"rule": "krum", "byzantine": byzantine}, contributions, parent)
     kept = sorted(ranked[: max(1, min(keep, count - byzantine))])
     several = run_rule(
-        {"rule": "multi_krum", "byzantine": byzantine, "keep": keep, "weights": "improvement"},
+        {"rule": "multi_krum", "byzantine": byzantine, "keep": keep, "weights": "size"},
         contributions,
         parent,
     )

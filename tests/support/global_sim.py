@@ -439,6 +439,7 @@ class SimInner:
         self.crash = crash
         self.jobs: Counter[str] = Counter()
         self.step = 0.3
+        self.records = 0
         self.evaluated: list[str] = []
         self.received: list[Job] = []
 
@@ -453,7 +454,10 @@ class SimInner:
         )
         self.crash.at("after the work")
         return TrainingResult(
-            adapter=adapter, report=b'{"kind": "train"}', traffic=Traffic(sent_bytes=20, received_bytes=30)
+            adapter=adapter,
+            report=b'{"kind": "train"}',
+            traffic=Traffic(sent_bytes=20, received_bytes=30),
+            records=self.records,
         )
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:

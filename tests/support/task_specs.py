@@ -62,6 +62,6 @@ def to_tabular(spec: TaskSpec) -> TaskSpec:
     )
 
 
-def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
+def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors, records: int = 0) -> bytes:
     """Return the file that a node would submit for a trained adapter."""
-    return b"".join(iter_proposal_chunks(spec, parent, adapter))
+    return b"".join(iter_proposal_chunks(spec, parent, adapter, records))

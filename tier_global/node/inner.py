@@ -4,15 +4,14 @@
 process. The backend is loaded by name, because the tiers do not import each other (ADR 0082).
 """
 
-import json
 import tempfile
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import Annotated, Protocol, TypeVar, runtime_checkable
 
-from pydantic import ConfigDict, TypeAdapter, with_config
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, with_config
 
 from collegium.system.checks import Check, failed
 from contracts.adapter.manifest import Buffer
@@ -44,6 +43,15 @@ class TrainingResult:
     """A memory map, because the file can be as large as the model."""
     report: bytes
     traffic: Traffic = field(default_factory=Traffic)
+    records: int = 0
+    """The sum of the counts that the hospitals released; 0 if they are withheld."""
+
+
+class _ReportedCounts(BaseModel):
+    """The part of a training report that the node reads."""
+
+    traffic: Traffic = Traffic()
+    records: Annotated[int, Field(ge=0, lt=1 << 64)] = 0
 
 
 @with_config(ConfigDict(ser_json_inf_nan="constants"))
@@ -121,13 +129,7 @@ class InnerProcess:
             InnerJobError: The job failed, was refused by a hospital's policy, or was killed at its deadline.
         """
         self._run_job(job, out, lambda: self._backend.train(job, files, out), TypeAdapter(None))
-        try:
-            with (out / "adapter.safetensors").open("rb") as file:
-                adapter = map_file(file)
-        except OSError as error:
-            raise InnerJobError("the inner job produced no adapter") from error
-        report = _read_report(out)
-        return TrainingResult(adapter, report, _parse_traffic(report))
+        return read_training_result(out)
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Evaluate the job's parent and the candidates, given as files or recipes, at the hospitals.
@@ -184,6 +186,25 @@ class InnerProcess:
         return call_in_fork(call, result_type, timeout_s, self._state_folder / _LOG_FILE)
 
 
+def read_training_result(out: Path) -> TrainingResult:
+    """Read the files that ``InnerBackend.train`` wrote to ``out``.
+
+    Raises:
+        InnerJobError: A file is missing, or the report is malformed.
+    """
+    try:
+        with (out / "adapter.safetensors").open("rb") as file:
+            adapter = map_file(file)
+    except OSError as error:
+        raise InnerJobError("the inner job produced no adapter") from error
+    report = _read_report(out)
+    try:
+        counts = _ReportedCounts.model_validate_json(report)
+    except ValueError as error:
+        raise InnerJobError("the inner job's report is malformed") from error
+    return TrainingResult(adapter, report, counts.traffic, counts.records)
+
+
 def _describe(error: InnerJobError | OSError) -> str:
     return error.detail if isinstance(error, InnerJobError) else str(error)
 
@@ -197,10 +218,3 @@ def _read_report(out: Path) -> bytes:
     if len(report) > MAX_REPORT_BYTES:
         raise InnerJobError(f"the inner job's report has more than {MAX_REPORT_BYTES} bytes")
     return report
-
-
-def _parse_traffic(report: bytes) -> Traffic:
-    try:
-        return Traffic.model_validate(json.loads(report).get("traffic", {}))
-    except (ValueError, AttributeError) as error:
-        raise InnerJobError("the inner job's report is malformed") from error

@@ -21,7 +21,6 @@ from typing import Any
 import collegium
 from collegium.client.errors import HubError
 from collegium.system.clock import Clock
-from contracts.aggregation.spec import get_weighting
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.job import PARENT, Job, JobFiles, JobKind
@@ -294,7 +293,7 @@ class Node:
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
-            digest = work.folder.files.write_proposal(work.spec, work.parent, adapter)
+            digest = work.folder.files.write_proposal(work.spec, work.parent, adapter, trained.records)
         except (InvalidAdapterError, UnicodeDecodeError) as error:
             raise InnerJobError(f"the network's own adapter or report is not usable: {error}") from error
         opening = Opening(
@@ -401,12 +400,11 @@ class Node:
 
     def _build_attestation(self, work: _StageContext) -> StoredAttestation:
         started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
-        _require_final_weights(work.spec, work.view)
         accepted = [proposal for proposal in work.view.proposals if proposal.accepted]
         # Keep the file: it is the next round's parent.
         digest = write_next_parent(work.folder.files, work.spec, parent_digest, accepted)
         losses_nats: Mapping[str, float] = self._database.losses_nats(request.task, request.round)
-        candidate = describe_next_parent(work.spec, parent_digest, accepted, digest)
+        candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted, digest)
         if not {parent_digest, candidate.digest} <= losses_nats.keys():
             losses_nats = self._evaluate(work, [candidate])
         attestation = Attestation(
@@ -428,26 +426,6 @@ def _ignore_database_errors() -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         log.warning("cannot update the node's database: %s", error)
-
-
-def _require_final_weights(spec: TaskSpec, view: RoundView) -> None:
-    """Refuse to attest an aggregate whose weights the hub could have chosen by withholding scores.
-
-    A missing score pulls a proposal's effect towards 0. The contracts do not know the aggregation rule, so
-    the voters must make such a round abort.
-    """
-    if get_weighting(spec.aggregation) == "equal":
-        return
-    for index, proposal in enumerate(view.proposals):
-        ballots = [each for each in view.votes if each.node != proposal.node]
-        has_all_scores = all(
-            each.revealed and each.scores_micronats[index] != UNAVAILABLE_SCORE for each in ballots
-        )
-        if proposal.accepted and not has_all_scores:
-            raise NodeRefusalError(
-                "scores_missing",
-                "the task weights proposals by their effects, and a drawn voter's score is missing",
-            )
 
 
 def _upload_sealed_files(stored: StoredProposal, files: RoundFiles) -> None:

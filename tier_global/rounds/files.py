@@ -16,7 +16,7 @@ from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, open_parent
-from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal
+from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal, weigh_proposals
 from contracts.traffic import Traffic
 
 _MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
@@ -127,20 +127,30 @@ class RoundFiles:
         max_bytes = max(get_proposal_format(spec).file_bytes, MAX_REPORT_BYTES)
         return open_proposal(spec, parent.adapter, self.path(digest, max_bytes))
 
-    def write_proposal(self, spec: TaskSpec, parent: Parent, adapter: Tensors) -> str:
+    def weigh_proposals(self, spec: TaskSpec, digests: Iterable[str]) -> dict[str, int]:
+        """Return the weights of a round's accepted proposals by digest, downloading their files if needed."""
+
+        def read_start(digest: str, size_bytes: int) -> bytes:
+            with self.path(digest, get_proposal_format(spec).file_bytes).open("rb") as file:
+                return file.read(size_bytes)
+
+        return weigh_proposals(spec, digests, read_start)
+
+    def write_proposal(self, spec: TaskSpec, parent: Parent, adapter: Tensors, records: int) -> str:
         """Write a trained adapter's proposal file durably, named by its SHA-256, and return that digest.
 
         Args:
             spec: The task spec, which gives the format of proposals.
             parent: The adapter that the round starts from; a compressed proposal is relative to it.
             adapter: The trained tensors.
+            records: The network's training records, or 0 if they are withheld.
 
         Raises:
             InvalidAdapterError: The adapter does not fit the task, or cannot be compressed.
         """
         temporary = partial_path(self._folder / "new")
         with atomic_writer(temporary, is_private=True) as file:
-            file.writelines(iter_proposal_chunks(spec, parent.adapter, adapter))
+            file.writelines(iter_proposal_chunks(spec, parent.adapter, adapter, records))
         digest = file_digest(temporary)
         temporary.replace(self._folder / digest)
         self._checked.add(digest)

@@ -28,7 +28,6 @@ from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapterError
 from contracts.job import PARENT
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
-from contracts.protocol.settlement import aggregation_weights
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, next_parent_slices
@@ -132,7 +131,7 @@ def write_next_parent(
         files: The round's files, to which the result is written.
         spec: The task spec, which gives the aggregation rule and the outer optimizer.
         parent_digest: The digest of this round's parent.
-        accepted: The accepted proposals. The rule may weight them by their tallied scores.
+        accepted: The accepted proposals. The rule may weight them by the sizes that their files state.
 
     Raises:
         InvalidAdapterError: A proposal's tensors do not fit the task, or the aggregate is not finite.
@@ -140,17 +139,19 @@ def write_next_parent(
     """
     parent = files.parent(spec, parent_digest)
     contributions = [
-        replace(each, tensors=files.proposal(spec, parent, each.digest)) for each in _weigh(spec, accepted)
+        replace(each, tensors=files.proposal(spec, parent, each.digest))
+        for each in _weigh(files, spec, accepted)
     ]
     return files.write_adapter(spec.parent_manifest, next_parent_slices(spec, parent, contributions))
 
 
 def describe_next_parent(
-    spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView], digest: str
+    files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView], digest: str
 ) -> Candidate:
     """Return the next round's parent as a candidate to evaluate, which the vote has often evaluated already.
 
     Args:
+        files: The round's files.
         spec: The task spec, which gives the aggregation rule and the outer optimizer.
         parent_digest: The digest of this round's parent.
         accepted: The accepted proposals.
@@ -159,16 +160,17 @@ def describe_next_parent(
     # Hospitals do not have the outer optimizer's momentum, so they need the file.
     if not isinstance(spec.outer_optimiser, NoOuterOptimiser):
         return Candidate("accepted", digest)
-    recipe = Recipe.from_contributions(_weigh(spec, accepted))
+    recipe = Recipe.from_contributions(_weigh(files, spec, accepted))
     return Candidate("accepted", recipe.compute_key(parent_digest), recipe)
 
 
-def _weigh(spec: TaskSpec, accepted: Sequence[ProposalView | ProposalResponse]) -> list[Contribution]:
+def _weigh(
+    files: RoundFiles, spec: TaskSpec, accepted: Sequence[ProposalView | ProposalResponse]
+) -> list[Contribution]:
     """Return the accepted proposals with their weights, but without tensors."""
-    weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
+    weights = files.weigh_proposals(spec, [each.adapter_digest for each in accepted])
     return [
-        Contribution(each.node, each.adapter_digest, {}, weight)
-        for each, weight in zip(accepted, weights, strict=True)
+        Contribution(each.node, each.adapter_digest, {}, weights[each.adapter_digest]) for each in accepted
     ]
 
 

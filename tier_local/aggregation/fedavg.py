@@ -1,18 +1,18 @@
 """FedAvg (arXiv:1602.05629) on the network's server: the weighted mean of the sites' adapters."""
 
 from collections.abc import Iterator, Sequence
-from statistics import median_low
 
 from contracts.adapter.manifest import NamedTensor, Tensors
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.refit import refit
 from contracts.aggregation.weighted_mean import weighted_mean
+from contracts.aggregation.weights import cap_weights
 from contracts.task import TaskSpec
 from contracts.task.training import Training
 
 
 def compute_site_weights(training: Training, examples: Sequence[int]) -> list[int]:
-    """Return each site's FedAvg weight: its number of examples, capped at `training.max_site_weight`.
+    """Return each site's FedAvg weight: its number of examples, capped relative to the others'.
 
     All weights are 1 if the task asks for equal weights, or if no site reported a count.
 
@@ -21,11 +21,7 @@ def compute_site_weights(training: Training, examples: Sequence[int]) -> list[in
         examples: The count that each site reported; 0 if it reported none. Such a site gets the
             median weight of the others.
     """
-    capped = [min(count, training.max_site_weight) for count in examples]
-    if training.site_weights == "equal" or not any(capped):
-        return [1] * len(examples)
-    median = median_low(count for count in capped if count)
-    return [count or median for count in capped]
+    return [1] * len(examples) if training.site_weights == "equal" else cap_weights(examples)
 
 
 def federated_average(

@@ -91,8 +91,8 @@ def read_vote_sums(spec: TaskSpec, names: Iterable[str], total: UnmaskedSum) -> 
     sums = {}
     for name in sorted(names):
         losses, records = total.read(_count_vote_values(spec), VOTE_RESOLUTION).reshape(2, -1)
-        counts = np.rint(records).astype(np.int64).clip(min=0)
-        sums[name] = StratumSums(losses[:-1], counts[:-1], float(losses[-1]), int(counts[-1]))
+        counts = records.clip(min=0)
+        sums[name] = StratumSums(losses[:-1], counts[:-1], float(losses[-1]), float(counts[-1]))
     return sums
 
 

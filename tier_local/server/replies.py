@@ -103,7 +103,11 @@ class ReplyReader:
         sums, strata = _expect(VoteReply, reply).sums, len(get_strata(self.job.spec.data))
         if sums.keys() != self.job.evaluated_adapters:
             raise JobFailedError("the reply's loss sums do not match the job's adapters")
-        return {name: each.to_stratum_sums(strata) for name, each in sums.items()}
+        vote = {name: each.to_stratum_sums(strata) for name, each in sums.items()}
+        # An unlimited sum would defeat the cap on a site's weight. Noise, however, has no limit.
+        if self.job.spec.privacy is None and not all(each.is_possible for each in vote.values()):
+            raise JobFailedError("the reply has a loss sum that its number of records cannot have")
+        return vote
 
     def read_statistics(self, reply: Reply) -> DatasetStatistics:
         """Return the counts of a single site's records."""

@@ -12,6 +12,7 @@ from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.aggregation import masked_sums
 from tier_local.aggregation.fedavg import compute_site_weights
+from tier_local.aggregation.votes import restore_record_count
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_chunks
 from tier_local.messages import (
@@ -117,10 +118,12 @@ class MaskedSum:
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
     ) -> list[Vote]:
-        """Return the network's loss sums."""
+        """Return the network's loss sums, which the sites weight themselves."""
         keys = self._request_work(request, adapters, proposals)
         total = self._sum(request, keys, "vote", {}, MIN_MASKING_SITES)
-        return [masked_sums.read_vote_sums(self.job.spec, self.job.evaluated_adapters, total)]
+        sums = masked_sums.read_vote_sums(self.job.spec, self.job.evaluated_adapters, total)
+        records = [keys[site].records for site in self.sites.active]
+        return [{name: restore_record_count(each, records) for name, each in sums.items()}]
 
     def _request_work(
         self, request: Request, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]

@@ -15,6 +15,7 @@ from contracts.job import PARENT, Job
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
+from tier_local.aggregation.votes import sum_votes
 from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.files import mmap_chunks
 from tier_local.messages import (
@@ -35,7 +36,6 @@ from tier_local.server.participants import Delivery, Participants, Send
 from tier_local.server.replies import ReplyReader, Vote
 from tier_local.server.strategies import open_strategy
 from tier_local.server.sums import select_summation
-from tier_local.training.scoring import StratumSums
 
 
 def run_workflow(
@@ -158,7 +158,7 @@ def _list_site_losses(spec: TaskSpec, votes: Sequence[Vote], sites: Participants
 
 
 def _aggregate_losses(spec: TaskSpec, sums: Sequence[Vote]) -> Outcome:
-    totals = {name: StratumSums.total([each[name] for each in sums]) for name in sorted(sums[0])}
+    totals = {name: sum_votes(spec, [each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}
     if spec.privacy is not None:

@@ -34,6 +34,7 @@ from tier_local.site.adapters import AdapterLoader, SiteAdapters
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import ProgressReporter, load_model, load_task_kind, select_workers
 from tier_local.site.permit import Permit, Released, SitePolicy, reject
+from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.policy.resources import require_gpu_permission, select_permitted_device
 from tier_local.site.records import RecordCache
 from tier_local.site.secure_aggregation import PendingResult
@@ -101,7 +102,8 @@ class _Handlers:
             case Aggregate():
                 return self._aggregate(request)
             case Mask():
-                return self._pending.mask(request, self.permit.read_policy(), self.permit)
+                counts = self.permit.select_counts(request)
+                return self._pending.mask(request, self.permit.read_policy(), self.permit, counts)
             case Unmask():
                 return self._pending.unmask(request)
         assert_never(request)
@@ -187,7 +189,12 @@ class _Handlers:
 
     def _hold(self, result: results.Update | results.Vote, adapters: SiteAdapters) -> results.MaskingKey:
         permit = self.permit
-        pending = PendingResult(permit.site, permit.spec, permit.request, adapters, result)
+        if isinstance(result, results.Vote):
+            rounded = round_down_count(result.sums[PARENT].records, permit.read_policy().min_group_records)
+            records = int(permit.mechanism.filter_metrics({"records": rounded}).get("records", 0))
+        else:
+            records = result.records
+        pending = PendingResult(permit.site, permit.spec, permit.request, adapters, result, records)
         self.cache.pending[permit.site.site] = permit, pending
         return pending.key
 

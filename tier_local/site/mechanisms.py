@@ -81,7 +81,7 @@ class Mechanism(ABC):
 
     @abstractmethod
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
-        """Return the training metrics that may accompany an update."""
+        """Return the metrics that may accompany an update or a masking key."""
 
     @abstractmethod
     def vote(

@@ -193,6 +193,17 @@ class Permit:
         self._selection = selection
         return PermittedRecords(selection, self._workload.steps, saved)
 
+    def select_counts(self, request: Mask) -> tuple[int, ...]:
+        """Return the numbers of records by which a masked sum is weighted, in the order of the sites' names.
+
+        They are those that the sites signed for their first sum in the task. A server that chose them could
+        give all weight to one site. A peer that changed its own could move the cap between two sums, whose
+        difference would expose the capped sites.
+        """
+        cohort = tuple(sorted(request.keys))
+        with self._scope.lock_log() as (log, _):
+            return self._find_counts(log, cohort) or tuple(request.keys[site].records for site in cohort)
+
     def release(self, result: results.Result) -> Released:
         """Check a result against the policy and consent, log it, publish its file, and return the reply."""
         if self._is_spent or type(result) is not _get_result_type(self.request, self.spec):
@@ -217,7 +228,7 @@ class Permit:
                 # They reveal nothing without the seed, whose release is logged.
                 self.read_policy()
             case results.MaskSeed():
-                self._log_unmasking(result.cohort)
+                self._log_unmasking(result.cohort, result.counts)
             case _:
                 assert_never(result)
         publish = partial(publish_chunks, self._transport, folder=self.site.work_folder)
@@ -321,7 +332,7 @@ class Permit:
                 self._require_cohort(log, held, tuple(sorted(self.request.keys)))
         return held
 
-    def _log_unmasking(self, cohort: tuple[str, ...]) -> None:
+    def _log_unmasking(self, cohort: tuple[str, ...], counts: tuple[int, ...]) -> None:
         held, policy = self._held, self.read_policy()
         assert held is not None
         if held.log_deferred is not None:
@@ -329,6 +340,8 @@ class Permit:
             held.log_deferred = None
         with self._scope.lock_log() as (log, now_unix_s):
             self._require_cohort(log, held, cohort)
+            if self._find_counts(log, cohort) not in ((), counts):
+                raise PolicyRefusalError(Rule.SECURE_AGGREGATION, "a concurrent job had other weights")
             event = UnmaskingEvent(
                 time_unix_s=now_unix_s,
                 task_digest=self.spec.digest,
@@ -336,6 +349,7 @@ class Permit:
                 policy_digest=policy.digest,
                 use=self._scope.use,
                 cohort=cohort,
+                counts=counts,
             )
             log.append(event)
 
@@ -346,6 +360,11 @@ class Permit:
                 Rule.SECURE_AGGREGATION,
                 f"the server has the sum of {', '.join(earlier)}, and wants that of {', '.join(cohort)}",
             )
+
+    def _find_counts(self, log: EgressLog, cohort: tuple[str, ...]) -> tuple[int, ...]:
+        wanted = self.spec.digest, self._scope.use, cohort
+        sums = (row.entry for row in log.rows if isinstance(row.entry, UnmaskingEvent))
+        return next((each.counts for each in sums if (each.task_digest, each.use, each.cohort) == wanted), ())
 
     def _find_cohort(self, log: EgressLog, held: _HeldResult) -> tuple[str, ...]:
         wanted = self.spec.digest, self._scope.use, held.message.start_digest

@@ -115,6 +115,8 @@ class MaskSeed:
 
     seed: str
     cohort: tuple[str, ...]
+    counts: tuple[int, ...]
+    """The numbers of records by which the cohort was weighted."""
 
 
 Result = (

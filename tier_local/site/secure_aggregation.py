@@ -18,6 +18,7 @@ from contracts.job import PARENT
 from contracts.task import TaskSpec
 from tier_local.aggregation import masked_sums
 from tier_local.aggregation.fedavg import compute_site_weights
+from tier_local.aggregation.votes import compute_vote_scales
 from tier_local.errors import PolicyRefusalError
 from tier_local.messages import Mask, Request, Unmask
 from tier_local.privacy.masking import MaskingSession, dither
@@ -39,7 +40,13 @@ class PendingResult:
     """
 
     def __init__(
-        self, site: SiteFile, spec: TaskSpec, request: Request, adapters: SiteAdapters, result: Update | Vote
+        self,
+        site: SiteFile,
+        spec: TaskSpec,
+        request: Request,
+        adapters: SiteAdapters,
+        result: Update | Vote,
+        records: int,
     ) -> None:
         self._site, self._spec, self._start = site, spec, adapters.distinct[PARENT]
         self._remaining_parts = ["vote"] if isinstance(result, Vote) else [*masked_sums.list_parts(spec)]
@@ -49,12 +56,19 @@ class PendingResult:
             name: digest_chunks(spec.manifest.iter_chunks(each)) for name, each in adapters.distinct.items()
         }
         context = json.dumps([describe_work(request), digests, adapters.aliases], sort_keys=True)
-        records = 0 if isinstance(result, Vote) else result.records
+        self._counts: tuple[int, ...] = ()
         self._session = MaskingSession(site.load_identity(Rule.SECURE_AGGREGATION), context, records)
         self.key = MaskingKey(result, self._session.signed_key, digests[PARENT])
 
-    def mask(self, request: Mask, policy: Policy, files: FileSource) -> MaskedValues:
-        """Mask the result for one sum with peers that the policy pins, and sign their cohort."""
+    def mask(self, request: Mask, policy: Policy, files: FileSource, counts: tuple[int, ...]) -> MaskedValues:
+        """Mask the result for one sum with peers that the policy pins, and sign their cohort.
+
+        Args:
+            request: The server's request, whose keys are verified here.
+            policy: The hospital's policy.
+            files: Has the request's adapter.
+            counts: The result of `Permit.select_counts`, from which the site's weight follows.
+        """
         spec, result = self._spec, self.key.held
         # Each sum is made once. The server chooses the B of `lora_A`, and could otherwise probe with many.
         if request.part not in self._remaining_parts[:1]:
@@ -64,12 +78,15 @@ class PendingResult:
             fitted = fetch_adapter(files, spec.manifest, request.adapters[PARENT], self._site.work_folder)
             label += digest_chunks(spec.manifest.iter_chunks(fitted))
         signature = self._session.join(request.keys, label, policy.peers, _get_min_sites(policy))
+        self._counts, position = counts, sorted(request.keys).index(self._site.site)
         if isinstance(result, Vote):
-            terms = masked_sums.iter_vote_terms(result.sums)
+            factor = compute_vote_scales(counts)[position]
+            terms = masked_sums.iter_vote_terms(
+                {name: each.scale(factor) for name, each in result.sums.items()}
+            )
             return MaskedValues(self._session.mask(terms, masked_sums.VOTE_RESOLUTION), signature)
-        # From signed counts: a server that chose the weights could give all to one site.
-        weights = compute_site_weights(spec.training, [key.records for key in request.keys.values()])
-        share = weights[list(request.keys).index(self._site.site)] / sum(weights)
+        weights = compute_site_weights(spec.training, counts)
+        share = weights[position] / sum(weights)
         terms = masked_sums.iter_update_terms(spec, request.part, result.adapter, self._start, fitted)
         weighted: Iterator[Float64Array] = (share * each for each in _log_overflow(terms, self._site))
         if request.part == "lora_A":
@@ -81,7 +98,7 @@ class PendingResult:
         """Finish the current sum, if all of its sites have signed the same cohort."""
         seed = self._session.reveal(request.signatures)
         del self._remaining_parts[:1]
-        return MaskSeed(seed, self._session.cohort)
+        return MaskSeed(seed, self._session.cohort, self._counts)
 
 
 def require_pinned_peers(site: SiteFile, policy: Policy, members: Sequence[str]) -> None:

@@ -53,15 +53,15 @@ class StratumSums:
 
     Attributes:
         loss_sums: Sum of the clipped losses in nats, float64 `(S,)`.
-        record_counts: Number of records, int64 `(S,)`.
+        record_counts: Number of records, `(S,)`. Counts are fractional only after `scale`.
         pooled_loss_sum: Sum of the clipped losses of the pooled records.
         pooled_records: Number of pooled records.
     """
 
     loss_sums: NDArray[np.float64]
-    record_counts: NDArray[np.int64]
+    record_counts: NDArray[np.int64 | np.float64]
     pooled_loss_sum: float = 0.0
-    pooled_records: int = 0
+    pooled_records: float = 0
 
     @classmethod
     def from_losses(
@@ -105,6 +105,23 @@ class StratumSums:
             )
         return total
 
+    def scale(self, factor: float) -> "StratumSums":
+        """Return the sums and counts as if every record counted `factor` times."""
+        return StratumSums(
+            self.loss_sums * factor,
+            self.record_counts * factor,
+            self.pooled_loss_sum * factor,
+            self.pooled_records * factor,
+        )
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether every sum could be that of the clipped losses of its records."""
+        cells = zip(
+            (*self.loss_sums, self.pooled_loss_sum), (*self.record_counts, self.pooled_records), strict=True
+        )
+        return all(0 <= total <= MAX_LOSS_NATS * count for total, count in cells)
+
     def rounded(self) -> Self:
         """Return a copy with the loss sums rounded to `LOSS_DECIMALS` decimal places."""
         return replace(
@@ -116,7 +133,11 @@ class StratumSums:
     @property
     def records(self) -> int:
         """The total number of records whose losses were summed."""
-        return int(self.record_counts.sum()) + self.pooled_records
+        return round(self._total_count)
+
+    @property
+    def _total_count(self) -> float:
+        return float(self.record_counts.sum(dtype=np.float64)) + self.pooled_records
 
     def has_group_below(self, min_records: int) -> bool:
         """Return whether any loss sum covers at least one record but fewer than `min_records`."""
@@ -124,7 +145,7 @@ class StratumSums:
 
     def count_strata(self, min_records: int) -> int:
         """Count the strata (record subsets, such as specialties) with at least `min_records` records."""
-        return int((self.record_counts >= min_records).sum())
+        return int((self.record_counts.round() >= min_records).sum())
 
     def loss_nats(self, min_records: int, weights: StratumWeights = "equal") -> float:
         """Return the loss in nats, macro-averaged over strata (record subsets, such as specialties).
@@ -134,8 +155,8 @@ class StratumSums:
         nothing counts. With the weights `examples`, returns the plain mean of all records instead.
         """
         if weights == "examples" and self.records:
-            return (float(self.loss_sums.sum()) + self.pooled_loss_sum) / self.records
-        counted_S = self.record_counts >= max(min_records, 1)
+            return (float(self.loss_sums.sum()) + self.pooled_loss_sum) / self._total_count
+        counted_S = self.record_counts.round() >= max(min_records, 1)
         weight = int(counted_S.sum()) + self.pooled_records / POOLED_RECORDS_PER_STRATUM
         if weight == 0:
             return float("nan")

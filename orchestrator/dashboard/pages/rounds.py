@@ -18,7 +18,7 @@ from orchestrator.models.service import compare_models
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.communication.queries import load_communication
-from orchestrator.rounds.reports import read_report
+from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_round_response, build_round_responses
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 
@@ -49,6 +49,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
             absences=build_absences(state, load_absence_notes(unit, task, round_number, round_number)),
             communication=load_communication(unit, task, round_number, round_number),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
+            weight_shares=compute_weight_shares(store, found.spec_digest, state),
             submission_times={(each.kind, each.node): each.created_unix_s for each in events},
             comparison=state.aggregate_digest
             and compare_models(unit, state.parent_digest, state.aggregate_digest),

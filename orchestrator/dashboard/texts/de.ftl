@@ -1138,6 +1138,7 @@ phase-hint-opening = Die versiegelten Vorschläge werden geöffnet. Fremde Vorsc
 phase-hint-committing = Die Voter bewerten jeden Vorschlag auf eigenen Datensätzen und geben ihre Stimmen verdeckt ab.
 phase-hint-revealing = Die Voter legen ihre Stimmen offen.
 phase-hint-attesting = Jeder Voter aggregiert die angenommenen Vorschläge selbst und attestiert das Ergebnis.
+rule-weighted_mean = Mittelwert, gewichtet nach Größe der Verbünde
 rule-mean = Mittelwert
 rule-coordinate_median = Koordinatenweiser Median (robust gegen Ausreißer)
 rule-trimmed_mean = Getrimmter Mittelwert
@@ -1243,6 +1244,7 @@ summary-round-proposals = { $n } von { $total } Vorschlägen wurden angenommen.
 view-model = Modell ansehen
 proposal-effects = Effekt der Vorschläge
 bars-legend = Median der Loss-Reduktion in Nats; links der gestrichelten Linie abgelehnt
+weight-share = Gewicht nach Größe: { $share }
 training-report-sites = Kliniken: { $sites }
 training-report = Laut Selbstauskunft: { $sites ->
         [one] 1 Klinik

@@ -1141,6 +1141,7 @@ phase-hint-opening = The sealed proposals are being opened. It is too late to co
 phase-hint-committing = The voters are scoring each proposal on their own records and committing to their votes.
 phase-hint-revealing = The voters are revealing their votes.
 phase-hint-attesting = Each voter aggregates the accepted proposals independently and attests to the result.
+rule-weighted_mean = Mean, weighted by the networks' sizes
 rule-mean = Mean
 rule-coordinate_median = Coordinate-wise median (robust to outliers)
 rule-trimmed_mean = Trimmed mean
@@ -1246,6 +1247,7 @@ summary-round-proposals = { $n } of { $total } proposals were accepted.
 view-model = View model
 proposal-effects = Effect of each proposal
 bars-legend = median loss reduction in nats; refused if left of the dashed line
+weight-share = Weight by size: { $share }
 training-report-sites = Hospitals: { $sites }
 training-report = Self-reported: { $sites ->
         [one] 1 hospital

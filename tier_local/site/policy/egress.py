@@ -132,6 +132,8 @@ class UnmaskingEvent(_Entry):
     kind: Literal["unmasking"] = "unmasking"
     use: JobKind
     cohort: Annotated[tuple[str, ...], Field(strict=False)]
+    counts: Annotated[tuple[int, ...], Field(strict=False)]
+    """The numbers of records by which the cohort was weighted."""
 
 
 Entry = TrainingEvent | EgressEvent | PrivacyEvent | UnmaskingEvent

@@ -31,6 +31,7 @@ from tier_local.messages import (
     encode_request,
 )
 from tier_local.privacy.keys import Identity
+from tier_local.privacy.masking import MaskingSession
 from tier_local.rules import Rule
 from tier_local.runners import in_process
 from tier_local.server.sums import MaskedSum
@@ -95,6 +96,23 @@ def test_weighted_updates_and_votes_match_plain_ones(tmp_path: Path, training: d
     masked, plain = (create(tmp_path / str(each), is_masked=each, **training) for each in (True, False))
     assert_close(masked.train(), plain.train(), None, 1e-5)
     assert masked.measure_loss_ratio() == pytest.approx(plain.measure_loss_ratio(), abs=1e-3)
+
+
+def test_a_peer_cannot_move_the_cap_between_two_sums(
+    network: SimulatedNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    adapter, ratio = (
+        {name: each.copy() for name, each in network.train().items()},
+        network.measure_loss_ratio(),
+    )
+    monkeypatch.setattr(
+        "tier_local.site.secure_aggregation.MaskingSession",
+        lambda identity, context, records: MaskingSession(
+            identity, context, 1 if identity.site == THIRD else records
+        ),
+    )
+    assert_close(network.train(), adapter, None, 1e-5)
+    assert network.measure_loss_ratio() == pytest.approx(ratio)
 
 
 def test_the_refit_matches_the_plain_one(tmp_path: Path) -> None:

@@ -72,7 +72,7 @@ spec, before_kib = TaskSpec.parse((folder / "spec").read_bytes()), peak_kib()
 parent = open_parent(spec, "", folder / "parent")
 sha256_digest(parent.data)
 with (folder / "proposal").open("wb") as file:
-    file.writelines(iter_proposal_chunks(spec, parent.adapter, extract_adapter(spec, parent.data)))
+    file.writelines(iter_proposal_chunks(spec, parent.adapter, extract_adapter(spec, parent.data), 0))
 proposal = open_proposal(spec, parent.adapter, folder / "proposal")
 proposals = [Contribution(hex(n), hex(n), proposal) for n in (1, 2)]
 write_tensors(spec.manifest, next_parent_slices(spec, parent, proposals), folder / "next")

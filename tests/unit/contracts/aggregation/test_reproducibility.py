@@ -51,7 +51,7 @@ RULES: list[dict[str, Any]] = [
     {"rule": "trimmed_mean", "trim": 2},
     {"rule": "norm_clipped_mean", "max_norm_millionths": 20_000_000},
     {"rule": "krum", "byzantine": 2},
-    {"rule": "multi_krum", "byzantine": 2, "keep": 3, "weights": "improvement"},
+    {"rule": "multi_krum", "byzantine": 2, "keep": 3, "weights": "size"},
     {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
 ]
 SETTINGS = {"momentum_millionths": 900_000, "learning_rate_millionths": 700_000}

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from itertools import product
 from typing import Any, get_args
 
 import numpy as np
@@ -10,11 +11,13 @@ from pydantic import TypeAdapter
 
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution
-from contracts.aggregation.spec import AggregationRule, OuterOptimiser
+from contracts.aggregation.spec import AggregationRule, OuterOptimiser, get_weighting
+from contracts.aggregation.weights import cap_weights
 from contracts.protocol import abi, governance_actions, settlement
 from contracts.protocol.phase import Phase
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, next_parent
+from contracts.task.proposal import weigh_proposals
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import DEPLOYMENT, address, digest
 
@@ -22,9 +25,9 @@ PAGE = (REPOSITORY / "docs/reference/protocol.md").read_text()
 RULES = [
     {"rule": "mean"},
     {"rule": "weighted_mean"},
-    {"rule": "norm_clipped_mean", "max_norm_millionths": 3_000_000, "weights": "improvement"},
+    {"rule": "norm_clipped_mean", "max_norm_millionths": 3_000_000, "weights": "size"},
     {"rule": "krum", "byzantine": 1},
-    {"rule": "multi_krum", "byzantine": 1, "keep": 3, "weights": "improvement"},
+    {"rule": "multi_krum", "byzantine": 1, "keep": 3, "weights": "size"},
     {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
 ]
 SPECS = [
@@ -140,18 +143,26 @@ def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None
             written.get("outer_optimiser", {"name": "none"})
         ),
     )
-    for seeds, effects in (((3, 1, 2, 3, 5, 4), (9, 70, 11, 4, 5, -2)), ((2, 4), (0, -1)), ((3,), (7,))):
-        accepted = [
-            (digest(seed), effect, adapter(seed)) for seed, effect in zip(seeds, effects, strict=True)
-        ]
-        weights = settlement.aggregation_weights(effects, spec.aggregation)
+    sizes = {1: 70, 2: 11, 3: 2**64 - 1, 4: 0, 5: 5} if get_weighting(spec.aggregation) == "size" else {}
+    headers = {digest(seed): records.to_bytes(8, "little") for seed, records in sizes.items()}
+    for seeds in ((3, 1, 2, 3, 5, 4), (2, 1), (3,)):
+        accepted = [(digest(seed), sizes.get(seed, 0), adapter(seed)) for seed in seeds]
+        weights = weigh_proposals(spec, map(digest, seeds), lambda name, _: headers[name])
         parent = next_parent(
             spec,
             parent,
             [
-                Contribution(address(n), name, values, weights[n])
+                Contribution(address(n), name, values, weights[name])
                 for n, (name, _, values) in enumerate(accepted)
             ],
         )
         assert page["next_parent"](written, tensors, accepted) == parent.data
         tensors = spec.parent_manifest.decode(parent.data)
+
+
+def test_reference_code_produces_the_same_weights() -> None:
+    page: dict[str, Any] = {}
+    exec("\n".join(code_blocks("python")), page)
+    for members in range(1, 6):
+        for sizes in product((0, 1, 6, 20), repeat=members):
+            assert page["cap_weights"](sizes) == cap_weights(sizes)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from contracts.aggregation.spec import Krum, WeightedMean
 from contracts.protocol import settlement
 from contracts.protocol.messages import BROKEN_SCORE as BROKEN
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS as LIMIT
@@ -236,13 +235,3 @@ def test_points_have_a_fixed_price_and_the_rest_is_refunded() -> None:
     assert settlement.compute_payout(10**30, 3, -1) == 0
     assert settlement.compute_refund(1_000, 2, 500_000, 333) == 249
     assert settlement.compute_refund(0, 2, 500_000, 0) == 0
-
-
-def test_weighted_rules_use_positive_effects_as_weights() -> None:
-    by_improvement = WeightedMean(rule="weighted_mean")
-    equal = WeightedMean(rule="weighted_mean", weights="equal")
-    assert settlement.aggregation_weights([7, -3, 0], by_improvement) == (7, 0, 0)
-    assert settlement.aggregation_weights([-1, -3, 0], by_improvement) == (1, 1, 1)
-    assert settlement.aggregation_weights([7, -3, 0], equal) == (1, 1, 1)
-    assert settlement.aggregation_weights([7, -3, 0], Krum(rule="krum", byzantine=0)) == (1, 1, 1)
-    assert settlement.aggregation_weights([], by_improvement) == ()

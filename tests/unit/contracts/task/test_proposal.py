@@ -3,6 +3,7 @@
 import math
 import struct
 from collections import deque
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from contracts.adapter.delta_file import MAGIC
 from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution, aggregate_slices
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapterError
+from contracts.errors import AdapterDigestMismatchError, InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.proposal import decode_proposal, get_proposal_format, open_proposal
 from tests.support.memory import peak_bytes
@@ -127,3 +128,29 @@ def test_aggregation_holds_only_a_few_decoded_tensors(tmp_path: Path) -> None:
         deque(aggregate_slices(spec.aggregation, proposals, parent=parent), maxlen=0)
 
     assert peak_bytes(aggregate) < spec.manifest.file_bytes / 3
+
+
+@pytest.mark.parametrize("compression", [{}, {"compression": {"method": "quantized_delta"}}])
+def test_weighted_proposal_starts_with_a_coarse_size(tmp_path: Path, compression: dict[str, Any]) -> None:
+    equal = task_spec(SPEC.manifest, **compression)
+    spec = task_spec(SPEC.manifest, aggregation={"rule": "weighted_mean"}, **compression)
+    body, data = (encode_proposal(each, PARENT, TRAINED, 12_985) for each in (equal, spec))
+    assert data == struct.pack("<Q", 12_000) + body
+    (file := tmp_path / "file").write_bytes(data)
+    expected = spec.manifest.encode(decode_proposal(equal, PARENT, body))
+    for decoded in (decode_proposal(spec, PARENT, data), open_proposal(spec, PARENT, file)):
+        assert spec.manifest.encode(decoded) == expected
+
+    check = partial(get_proposal_format(spec).check_file, digest=sha256_digest(data))
+    check(len(data), [data])
+    for corrupted in (bytes(8) + body, data[:8] + bytes(8) + body[8:]):
+        with pytest.raises(AdapterDigestMismatchError):
+            check(len(data), [corrupted])
+    for malformed in (body, data[:3], data + b"0"):
+        file.write_bytes(malformed)
+        with pytest.raises(InvalidAdapterError):
+            check(len(malformed), [malformed])
+        with pytest.raises(InvalidAdapterError):
+            open_proposal(spec, PARENT, file)
+        with pytest.raises(InvalidAdapterError):
+            decode_proposal(spec, PARENT, malformed)

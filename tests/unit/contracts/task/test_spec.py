@@ -144,13 +144,11 @@ def test_defaults_are_frozen() -> None:
         "PTuning.encoder_hidden_size": 128,
         "Training.secure_aggregation": False,
         "Training.site_weights": "examples",
-        "Training.max_site_weight": 10_000,
         "Training.max_grad_norm": 1.0,
         "Training.micro_batch_size": None,
         "Training.schedule": Schedule(),
         "Training.trainer": "builtin",
         "Training.weight_decay": 0.0,
-        "WeightedMean.weights": "improvement",
     }
 
 

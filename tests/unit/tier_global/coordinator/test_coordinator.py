@@ -635,6 +635,13 @@ def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tm
     }
     spec = changed(SPEC, **changes)
     first = Sim(tmp_path / "first", spec=spec)
+    for node in first.nodes.values():
+        node.inner.records = 109
+    liar = first.chain.proposers[0]
+    first.nodes[liar].inner.records = 10**9
+    # Only two digits are stated, so the others have 256 · √100. The second round's nodes state no size.
+    others = len(first.chain.proposers) - 1
+    weights = dict.fromkeys(first.chain.proposers, 2560) | {liar: min(2 * 2560, others * 2560 - 1)}
     assert first.coordinate() is Phase.FINAL
 
     def make_artifact(sim: Sim, parent_data: bytes) -> Parent:
@@ -642,8 +649,8 @@ def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tm
             Contribution(
                 node,
                 digest,
-                MANIFEST.decode(sim.chain.artifacts[digest]),
-                max(0, sim.chain.tallies[node].effect_micronats),
+                MANIFEST.decode(sim.chain.artifacts[digest][8:]),
+                weights[node] if sim is first else 1,
             )
             for node, digest in ((node, p.adapter_digest) for node, p in sim.chain.openings.items())
         ]
@@ -662,20 +669,19 @@ def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tm
     assert {a.aggregate_digest for a in second.chain.attestations.values()} == {third_parent.digest}
     # Proposals are plain adapters, even if their parent carries momentum.
     for proposal in second.chain.openings.values():
-        MANIFEST.decode(second.chain.artifacts[proposal.adapter_digest])
+        MANIFEST.decode(second.chain.artifacts[proposal.adapter_digest][8:])
 
 
-@pytest.mark.parametrize(("rule", "phase"), [("mean", Phase.FINAL), ("weighted_mean", Phase.ABORTED)])
-def test_a_missing_vote_aborts_a_round_only_where_it_would_change_the_weights(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rule: str, phase: Phase
+def test_a_missing_vote_does_not_abort_a_weighted_round(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sim = Sim(tmp_path, spec=changed(SPEC, aggregation={"rule": rule}))
+    sim = Sim(tmp_path, spec=changed(SPEC, aggregation={"rule": "weighted_mean"}))
     absent = sim.nodes[sim.chain.voters[-1]]
 
     def fail(*_: object) -> None:
         raise InnerJobError("no hospital is connected")
 
     monkeypatch.setattr(absent.inner, "evaluate", fail)
-    assert sim.coordinate() is phase
+    assert sim.coordinate() is Phase.FINAL
     assert all(each.accepted for each in sim.chain.tallies.values())
     assert absent.address not in sim.chain.reveals

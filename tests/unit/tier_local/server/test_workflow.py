@@ -1,15 +1,17 @@
 """Tests for the inner rounds on the network's server: weights, chaining, and sites that drop out."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import PARENT, Job
+from contracts.task.data import get_strata
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tier_local.errors import (
     InnerRoundError,
@@ -18,12 +20,14 @@ from tier_local.errors import (
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.messages import Failure, TrainingMetrics
+from tier_local.messages import Failure, LossSums, TrainingMetrics, VoteReply
 from tier_local.network import Roster
 from tier_local.rules import Rule
 from tier_local.server.outcome import Outcome
 from tier_local.server.participants import Delivery
+from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
+from tier_local.training.scoring import StratumSums
 
 REFUSAL = PolicyRefusalError(Rule.HOURS, "it is 17:03")
 SHIFTS = {"a": 0, "b": 3, "c": 9}
@@ -72,10 +76,10 @@ class Sites:
 @pytest.mark.parametrize(
     ("records", "training", "expected"),
     [
-        ((70, 20, 10), {}, 1.5),
+        ((20, 20, 10), {}, 3),
         ((70, 20, 10), {"site_weights": "equal"}, 4),
-        ((2**53, 20, 10), {"max_site_weight": 20}, 3),
-        ((80, 10, 0), {}, 1.2),
+        ((2**53, 20, 10), {}, 150 / 59),
+        ((80, 10, 0), {}, 120 / 39),
         ((0, 0, 0), {}, 4),
     ],
     ids=["by examples", "equal", "capped", "one count withheld", "all counts withheld"],
@@ -143,3 +147,35 @@ def test_gradient_averaging_finishes_the_planned_steps_after_a_dropout(tmp_path:
     # The clipped gradient is constant, so each step of Adam has the length of the learning rate.
     assert value == pytest.approx(-8 * 0.1, rel=1e-3)
     assert (outcome.sites, outcome.losses_nats) == (("a", "b"), {"first": 1.5, "last": 7.5})
+
+
+def vote(folder: Path, records: tuple[int, ...], losses_nats: tuple[float, ...]) -> Outcome:
+    """Run a vote in which each site claims a number of records and their mean loss."""
+    job = Job(kind="evaluate", spec=make_spec(), parent_digest=ZERO_DIGEST)
+    empty, reader, replies = (
+        StratumSums.zeros(len(get_strata(job.spec.data))),
+        ReplyReader(job, Mock(), folder),
+        {},
+    )
+    for site, count, loss in zip(SHIFTS, records, losses_nats, strict=True):
+        sums = replace(empty, pooled_loss_sum=count * loss, pooled_records=count)
+        replies[site] = reader.read_vote(VoteReply(sums={PARENT: LossSums.from_stratum_sums(sums)}))
+    roster = Roster(sites=tuple(SHIFTS), min_sites=3, reply_deadline_unix_s=1e11)
+    inputs = {ZERO_DIGEST: MANIFEST.encode(make_tensors(1, 0))}
+    return run_workflow(job, roster, inputs, Mock(return_value=replies), folder / "result")
+
+
+@pytest.mark.parametrize(
+    ("records", "expected"), [((20, 30, 40), 370 / 90), ((20, 20, 10**9), 352 / 79), ((0, 20, 10**9), 4.5)]
+)
+def test_a_false_count_gets_at_most_half_of_a_vote(
+    tmp_path: Path, records: tuple[int, ...], expected: float
+) -> None:
+    outcome = vote(tmp_path, records, (1, 1, 8))
+    assert (outcome.losses_nats[PARENT], outcome.records) == (pytest.approx(expected), sum(records))
+
+
+@pytest.mark.parametrize("loss_nats", [-1, 9, float("nan")])
+def test_an_impossible_loss_is_rejected(tmp_path: Path, loss_nats: float) -> None:
+    with pytest.raises(JobFailedError):
+        vote(tmp_path, (20, 20, 20), (1, 1, loss_nats))

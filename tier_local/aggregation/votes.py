@@ -1,0 +1,32 @@
+"""The weights of the sites' losses in their network's vote: their capped numbers of records."""
+
+from collections.abc import Sequence
+
+from contracts.aggregation.weights import cap_weights
+from contracts.task import TaskSpec
+from tier_local.training.scoring import StratumSums
+
+
+def compute_vote_scales(records: Sequence[int]) -> list[float]:
+    """Return the factor, at most 1, that reduces each site's sums and counts to its capped weight.
+
+    A site without records does not count towards the cap.
+    """
+    weights = iter(cap_weights([count for count in records if count]))
+    return [next(weights) / count if count else 1.0 for count in records]
+
+
+def restore_record_count(total: StratumSums, records: Sequence[int]) -> StratumSums:
+    """Scale the total of capped sums back to the sites' number of records. No mean changes."""
+    weight = sum(cap_weights([count for count in records if count]))
+    return total.scale(sum(records) / weight) if weight else total
+
+
+def sum_votes(spec: TaskSpec, sums: Sequence[StratumSums]) -> StratumSums:
+    """Add up the sites' loss sums for one adapter, each with its capped weight."""
+    if spec.privacy is not None:
+        # A noisy count can be 1. As the cap, it would give that site's noise the weight of a whole site.
+        return StratumSums.total(sums)
+    records = [each.records for each in sums]
+    capped = [each.scale(factor) for each, factor in zip(sums, compute_vote_scales(records), strict=True)]
+    return restore_record_count(StratumSums.total(capped), records)
