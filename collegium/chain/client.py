@@ -147,8 +147,9 @@ class Rpc:
         An estimate executes a call many times. So among calls of the same function and size only the first is
         estimated, and its gas is used for all. The others are executed once to detect reverts.
         """
-        calls = list(calls)
-        kinds = [(call["to"], call["data"][:_SELECTOR_CHARACTERS], len(call["data"])) for call in calls]
+        # A contract creation has no recipient, and some clients reject `"to": null`.
+        calls = [{name: value for name, value in call.items() if value is not None} for call in calls]
+        kinds = [(call.get("to"), call["data"][:_SELECTOR_CHARACTERS], len(call["data"])) for call in calls]
         firsts = [kinds.index(kind) for kind in kinds]
         methods = ["eth_estimateGas" if first == index else "eth_call" for index, first in enumerate(firsts)]
         results = self._send_all(

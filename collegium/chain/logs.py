@@ -22,21 +22,19 @@ def iter_log_ranges(
     addresses: Collection[str],
     topics: Sequence[object],
     blocks: range,
-    max_blocks: int = DEFAULT_RANGE_BLOCKS,
 ) -> Iterator[tuple[range, list[Log]]]:
-    """Yield block ranges with their logs, halving the range whenever the endpoint rejects it.
+    """Yield block ranges with their logs: all at once, or narrower ranges if the endpoint rejects that.
 
     Args:
         rpc: The connection to the chain.
         addresses: The contracts whose logs are wanted. Other logs are dropped.
         topics: The ``topics`` filter of ``eth_getLogs``.
         blocks: The blocks to search. A descending range searches the newest first.
-        max_blocks: The widest range of one request.
 
     Raises:
         ChainError: The endpoint rejects even a single block, or returns logs of other blocks.
     """
-    ours, width, in_a_row = {address.lower() for address in addresses}, max_blocks, 0
+    ours, width, in_a_row = {address.lower() for address in addresses}, len(blocks), 0
     while part := blocks[:width]:
         first, last = sorted((part[0], part[-1]))
         query = {"address": [*addresses], "fromBlock": hex(first), "toBlock": hex(last), "topics": topics}
@@ -49,7 +47,7 @@ def iter_log_ranges(
         yield part, [log for log in logs if _emitter(log) in ours]
         blocks, in_a_row = blocks[len(part) :], in_a_row + 1
         if in_a_row % _WIDEN_AFTER_RANGES == 0:
-            width = min(2 * width, max_blocks)
+            width *= 2
 
 
 def _try_get_logs(rpc: Rpc, query: dict[str, Any], block_count: int) -> Any:

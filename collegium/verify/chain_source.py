@@ -3,10 +3,13 @@
 This module only parses; the checks compare. A response that cannot be parsed raises ``ChainError``. The
 number of requests depends on the events, never on a count that the endpoint claims, except for the block
 height, which is capped.
+
+A full node keeps the state of only its latest blocks. So old logs, which can take long to search, are read
+before that single block is chosen.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from collegium.chain.client import EndpointPool, Rpc
 from collegium.chain.errors import ChainError, ContractRevertError, RpcRejectedError
@@ -43,8 +46,10 @@ from contracts.protocol.views import (
 )
 
 _MAX_RESPONSE_BYTES = 64 << 20
-_MAX_BLOCKS = 200_000_000
-"""Seventy years of 12-second blocks. An endpoint that claims a greater height is rejected."""
+_MAX_BLOCKS = 2_000_000_000
+"""Fifteen years of four blocks a second. An endpoint that claims a greater height is rejected."""
+_RECENT_BLOCKS = 500
+"""The latest blocks are never part of an ``EventHistory``: they may be replaced, or not be indexed yet."""
 _LAST_UNIX_S = 1 << 36
 """The latest block timestamp that is accepted, in the year 4147."""
 _MAX_TASKS = (1 << 64) - 1
@@ -57,8 +62,19 @@ def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
     return Rpc(EndpointPool([rpc_url], _MAX_RESPONSE_BYTES), deployment.chain_id, timeout_s=60.0)
 
 
+class EventHistory(NamedTuple):
+    """All events that one endpoint showed up to an old block, and that block's number and hash."""
+
+    events: tuple[LoggedEvent, ...]
+    block: int
+    block_hash: str
+
+
 class ChainSource:
     """One deployment as seen through one RPC endpoint, at the block that is the latest on creation.
+
+    Attributes:
+        history: Events that need not be read again, if any.
 
     Raises:
         ChainError: The endpoint is unreachable, serves another chain, or has not reached the deployment.
@@ -67,6 +83,12 @@ class ChainSource:
     def __init__(self, rpc_url: str, deployment: Deployment) -> None:
         self._deployment = deployment
         self._rpc = open_rpc(rpc_url, deployment)
+        self.history: EventHistory | None = None
+        self.move_to_latest()
+
+    def move_to_latest(self) -> None:
+        """Make later reads see the chain as of the endpoint's latest block. Raises ``ChainError``."""
+        deployment = self._deployment
         self.block = self._rpc.request_int("eth_blockNumber")
         if self.block - deployment.block > _MAX_BLOCKS:
             raise ChainError(f"the endpoint reports an implausible block height of {self.block}")
@@ -123,6 +145,20 @@ class ChainSource:
         except InvalidViewError as error:
             raise ChainError(str(error)) from error
 
+    def extend_history(self) -> bool:
+        """Read the events of old blocks into ``history`` if many are unread, and return whether it did.
+
+        Raises:
+            ChainError: The endpoint failed or returned unusable data.
+        """
+        last = self.block - _RECENT_BLOCKS
+        if last - (self.history.block if self.history else self._deployment.block) < _RECENT_BLOCKS:
+            return False
+        # The hash is read first, so that a reorganisation during the search invalidates the result.
+        block_hash = self._block(last).hash
+        self.history = EventHistory(self._events(last), last, block_hash)
+        return True
+
     def read_task(self, task: int) -> TaskFacts:
         """Read the events, view results and block headers needed to verify a task. Nothing is verified here.
 
@@ -131,7 +167,7 @@ class ChainSource:
             ChainError: The endpoint failed or returned unusable data, or a reorganisation replaced the block.
         """
         view = self._task_view(task)
-        logged = self._events()
+        logged = self._events(self.block)
         own = [
             each
             for each in logged
@@ -261,16 +297,20 @@ class ChainSource:
         ordered = sorted(numbers)
         return dict(zip(ordered, map(_block, self._rpc.headers(ordered), ordered), strict=True))
 
-    def _events(self) -> tuple[LoggedEvent, ...]:
-        """Return all events of the contracts in chain order."""
+    def _events(self, last: int) -> tuple[LoggedEvent, ...]:
+        """Return all events of the contracts up to a block, in chain order."""
+        old = self.history
+        if old is None or old.block > last or self._block(old.block).hash != old.block_hash:
+            self.history = None
+            return self._search_events(range(self._deployment.block, last + 1))
+        return old.events + self._search_events(range(old.block + 1, last + 1))
+
+    def _search_events(self, blocks: range) -> tuple[LoggedEvent, ...]:
         deployment = self._deployment
         decoder = EventDecoder(deployment)
         found: dict[tuple[int, int], LoggedEvent | None] = {}
         for _, logs in iter_log_ranges(
-            self._rpc,
-            emitter_addresses(deployment),
-            [decoder.state_changing_topics],
-            range(deployment.block, self.block + 1),
+            self._rpc, emitter_addresses(deployment), [decoder.state_changing_topics], blocks
         ):
             for log in logs:
                 block = parse_quantity(log["blockNumber"], "block of a log")

@@ -45,7 +45,7 @@ def verify_task(
     Raises:
         ChainError: An endpoint failed or returned unusable data.
         VerificationError: The task does not exist, or the artifact source or signers file is unusable.
-        ProtocolError: The deployment file is invalid.
+        ProtocolError: The deployment file is invalid, or names another contract version.
         OSError: A file cannot be read.
 
     Example:

@@ -16,6 +16,7 @@ from collegium.system.text_file import read_text
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
 from collegium.verify.rendering import print_no_verdict
 from contracts.errors import ProtocolError
+from contracts.protocol.deployment import OtherContractVersionError
 
 TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
 RpcUrlsOption = Annotated[
@@ -52,7 +53,8 @@ def no_verdict_on_error(as_json: bool) -> Iterator[None]:
         else:
             traceback.print_exception(error)
             text = f"the verifier failed: {error!r}"
-        print_no_verdict(text, as_json, "no_verdict")
+        code = error.code if isinstance(error, OtherContractVersionError) else "no_verdict"
+        print_no_verdict(text, as_json, code)
         raise typer.Exit(ExitCode.NO_VERDICT) from error
 
 

@@ -5,6 +5,8 @@ placeholders: library addresses and immutables. Each placeholder must have the s
 positions, so a getter shows what the code really uses, and the immutables must match the deployment. The
 token can be any ERC-20, so its code is not checked. A custom source of randomness is compared with the code
 hash in the deployment file.
+
+The contracts are never asked for their version: forged ones would claim another, to avoid a verdict.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,7 +15,7 @@ from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
 from collegium.verify.chain_source import ChainSource
-from collegium.verify.comparison import Comparison, build_mismatch
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.facts import ViewCall
 from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
@@ -86,6 +88,22 @@ def check_contracts(chain: ChainSource, deployment: Deployment, compare: Compari
             values += _domain_values(Domain(deployment.chain_id, addresses[name]))
         fact = f"the immutables of {name}"
         compare.assert_equal(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
+
+
+def describe_wrong_contracts(rpc_url: str, deployment: Deployment) -> str | None:
+    """Return how the contracts on chain differ from those that the deployment names, or None if they do not.
+
+    Raises:
+        ChainError: The endpoint failed or returned unusable data.
+    """
+    try:
+        check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
+    except MismatchError as error:
+        return (
+            f"the deployment file names contract version {deployment.contract_version}, but its addresses "
+            f"hold other contracts, or none ({error}): check that file and rpc_url"
+        )
+    return None
 
 
 def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) -> list[bytes]:

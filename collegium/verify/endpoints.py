@@ -22,6 +22,8 @@ from contracts.protocol.events import Event
 
 _MAX_LAG_S = 300
 """Without this limit, one endpoint that hides recent blocks would make all of them show an older model."""
+_MAX_CATCH_UPS = 3
+"""Each search of old logs covers the blocks that were added during the previous one."""
 
 
 class CrossCheckedChain:
@@ -38,10 +40,20 @@ class CrossCheckedChain:
 
     def __init__(self, rpc_urls: Sequence[str], deployment: Deployment, confirmations: int = 0) -> None:
         self._deployment = deployment
+        self._confirmations = confirmations
         self._chains: list[tuple[str, ChainSource]] = []
         for url in rpc_urls:
             with _tag_errors(host := EndpointUrl(url).host):
                 self._chains.append((host, ChainSource(url, deployment)))
+        self._select_block()
+
+    def reuse_history(self, earlier: "CrossCheckedChain") -> None:
+        """Take over the old events that an earlier reading of the same endpoints found."""
+        for (_, chain), (_, before) in zip(self._chains, earlier._chains, strict=True):
+            chain.history = before.history
+
+    def _select_block(self) -> None:
+        """Rewind all endpoints to the latest confirmed block that they have in common."""
         last, behind = min(self._chains, key=lambda each: each[1].block)
         self.block = behind.block
         for host, chain in self._chains:
@@ -56,9 +68,9 @@ class CrossCheckedChain:
                         f"{_MAX_LAG_S // 60} minutes: replace the endpoint {last}, "
                         "or correct this machine's clock if it is ahead"
                     )
-        if confirmations:
+        if confirmations := self._confirmations:
             self.block -= confirmations
-            if self.block < deployment.block:
+            if self.block < self._deployment.block:
                 raise ChainError(f"the contracts do not have {confirmations} confirmations yet")
             for host, chain in self._chains:
                 with _tag_errors(host):
@@ -83,28 +95,49 @@ class CrossCheckedChain:
     def read_task(self, task: int, compare: Comparison) -> TaskFacts:
         """Check the contracts' code and read the task's data at every endpoint; return it if all agree.
 
+        On a long chain, ``block`` advances to the one that is the latest once the old logs are read.
+
         Raises:
             MismatchError: An endpoint shows other contracts, or other data than the first.
             ChainError: An endpoint failed.
             UnknownTaskError: There is no such task.
         """
-        readings: list[tuple[str, TaskFacts]] = []
-        for host, chain in self._chains:
+        for index, (host, chain) in enumerate(self._chains):
             with _tag_errors(host):
                 # Check the code first: other contracts could return anything.
                 try:
                     check_contracts(chain, self._deployment, compare)
                 except MismatchError as found:
-                    if not readings:
+                    if index == 0:
                         raise
                     # The first endpoint showed the right code, so the deployment file is not at fault.
                     changes = {"fact": f"{found.wrong.fact} at {host}", "suspect": Suspect.ENDPOINT}
                     raise MismatchError(found.wrong.model_copy(update=changes)) from found
+        self._read_histories()
+        readings: list[tuple[str, TaskFacts]] = []
+        for host, chain in self._chains:
+            with _tag_errors(host):
                 readings.append((host, chain.read_task(task)))
         (first_host, first), *others = readings
         for host, facts in others:
             _require_same(first, first_host, facts, host)
         return first
+
+    def _read_histories(self) -> None:
+        """Read the old logs, then select a new block, whose state the endpoints have not pruned meanwhile."""
+        for _ in range(_MAX_CATCH_UPS):
+            before, has_read = self.block, False
+            for host, chain in self._chains:
+                with _tag_errors(host):
+                    has_read |= chain.extend_history()
+            if not has_read:
+                return
+            for host, chain in self._chains:
+                with _tag_errors(host):
+                    chain.move_to_latest()
+            self._select_block()
+            if self.block < before:
+                raise ChainError(f"an endpoint fell back from block {before} to {self.block}: try again")
 
 
 @contextmanager

@@ -13,6 +13,9 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.errors import ProtocolError
 
+CONTRACT_VERSION = 3
+"""The version of the committed contracts. Any change of their bytecode needs a new one."""
+
 ContractName = Literal[
     "Anchors",
     "BlockhashRandomness",

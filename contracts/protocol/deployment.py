@@ -1,12 +1,12 @@
-"""The deployment file: a consortium's chain, contract addresses and first block."""
+"""The deployment file: a consortium's chain, contract version and addresses and first block."""
 
 from typing import Annotated, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
-from contracts.protocol.abi import ContractName
+from contracts.protocol.abi import CONTRACT_VERSION, ContractName
 from contracts.protocol.messages import Address, Domain
 from contracts.sanitize import describe_validation_error
 
@@ -15,6 +15,19 @@ class InvalidDeploymentError(ProtocolError):
     """A deployment file does not follow the schema."""
 
     code = "invalid_deployment"
+
+
+class OtherContractVersionError(InvalidDeploymentError):
+    """A deployment names contracts of a version that this release cannot use or check."""
+
+    code = "other_contract_version"
+
+
+def raise_for_other_version(error: ValidationError) -> None:
+    """Raise ``OtherContractVersionError`` if that is why a document that holds a deployment is invalid."""
+    for each in error.errors():
+        if isinstance(cause := each.get("ctx", {}).get("error"), OtherContractVersionError):
+            raise cause from None
 
 
 class Deployment(BaseModel):
@@ -29,6 +42,8 @@ class Deployment(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
+    contract_version: Annotated[int, Field(ge=1, lt=1 << 32, strict=True)]
+    """Always this release's ``CONTRACT_VERSION``: a file with another is refused when it is read."""
     chain_id: Annotated[int, Field(ge=1)]
     council: Address
     registry: Address
@@ -48,6 +63,18 @@ class Deployment(BaseModel):
     """The first block that can contain an event of these contracts."""
     min_phase_s: Annotated[int, Field(ge=1)] = 1
     """The shortest phase that the contracts accept. Lets terms be validated before they are signed."""
+
+    @field_validator("contract_version")
+    @classmethod
+    def _check_version(cls, version: int) -> int:
+        if version != CONTRACT_VERSION:
+            release = "an earlier" if version < CONTRACT_VERSION else "a later"
+            raise OtherContractVersionError(
+                f"the deployment names contract version {version}, but this release supports only version "
+                f"{CONTRACT_VERSION} and cannot tell whether those contracts are genuine: confirm the "
+                f"version with the council, and use {release} release of Collegium whose changelog lists it"
+            )
+        return version
 
     @property
     def addresses(self) -> dict[ContractName, str]:
@@ -101,11 +128,13 @@ class Deployment(BaseModel):
         """Parse a deployment file.
 
         Raises:
+            OtherContractVersionError: It names another version, whatever its other fields are.
             InvalidDeploymentError: ``data`` is not JSON or violates the schema. The message names the field.
         """
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
+            raise_for_other_version(error)
             raise InvalidDeploymentError(
                 f"deployment {describe_validation_error(error, 'the file')}"
             ) from error

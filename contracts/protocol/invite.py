@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.errors import ProtocolError
-from contracts.protocol.deployment import Deployment
+from contracts.protocol.deployment import Deployment, raise_for_other_version
 from contracts.protocol.messages import NetworkName
 from contracts.sanitize import describe_validation_error
 
@@ -69,10 +69,12 @@ class Invite(BaseModel):
 
         Raises:
             InvalidInviteError: The file is malformed. The message never contains the secret.
+            OtherContractVersionError: The consortium's contracts are of another version.
         """
         try:
             return cls.model_validate_json(text)
         except ValidationError as error:
+            raise_for_other_version(error)
             fault = describe_validation_error(error, "the file")
             raise InvalidInviteError(
                 f"not an invite from `collegium admin enrolment invite` ({fault})"

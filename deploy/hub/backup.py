@@ -14,7 +14,7 @@ from collegium.cli.output import bad_input
 from collegium.system.files import PARTIAL_PREFIX, sync_folder
 from collegium.system.privileges import create_folders, require_root_only
 from collegium.web.errors import NotFoundError
-from contracts.protocol.deployment import Deployment
+from contracts.protocol.deployment import Deployment, raise_for_other_version
 from deploy.hub import steps
 from deploy.hub.certificates import key_path
 from deploy.hub.database_dump import dump_database, dump_file_name
@@ -51,10 +51,13 @@ class BackupManifest(BaseModel):
 
         Raises:
             CommandError: The folder is not a backup, or the dump is damaged.
+            OtherContractVersionError: The hub's contracts are of another version.
         """
         try:
             backup = cls.model_validate_json((folder / _MANIFEST).read_bytes())
-        except (FileNotFoundError, ValidationError):
+        except (FileNotFoundError, ValidationError) as error:
+            if isinstance(error, ValidationError):
+                raise_for_other_version(error)
             raise bad_input(
                 f"{folder} is not a backup: give a folder created by `hub backup --out`", "no_backup"
             ) from None

@@ -14,9 +14,7 @@ from collegium.chain.provider_check import check_provider
 from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.system.checks import Check, failed, note, ok
 from collegium.verify.anchors import read_anchors
-from collegium.verify.chain_source import ChainSource
-from collegium.verify.comparison import Comparison, MismatchError
-from collegium.verify.deployed import check_contracts
+from collegium.verify.deployed import describe_wrong_contracts
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import derive_address
@@ -112,11 +110,8 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
         CommandError: They do not.
         ChainError: The chain cannot be read.
     """
-    try:
-        check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
-    except MismatchError as error:
-        message = f"the addresses in the deployment file do not hold this version's contracts ({error})"
-        raise bad_input(f"{message}: check that file and rpc_url", "wrong_contracts") from error
+    if problem := describe_wrong_contracts(rpc_url, deployment):
+        raise bad_input(problem, "wrong_contracts")
 
 
 def check_chain(settings: Settings) -> Iterator[Check]:

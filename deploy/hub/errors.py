@@ -11,6 +11,7 @@ from collegium.system.privileges import UnsafePathError
 from collegium.system.setup import SystemSetupError
 from collegium.web.errors import ApiError
 from contracts.errors import ProtocolError
+from contracts.protocol.deployment import OtherContractVersionError
 from orchestrator.chain.ports import ChainError, ContractRevertError
 from orchestrator.cli.server import translate_database_errors
 from orchestrator.settings import SettingsError
@@ -24,7 +25,7 @@ def translate_errors() -> Iterator[None]:
             yield
     except SystemSetupError as error:
         raise CommandError(str(error)) from error
-    except UnsafePathError as error:
+    except (UnsafePathError, OtherContractVersionError) as error:
         raise bad_input(str(error), error.code) from error
     except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error

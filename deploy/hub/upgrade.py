@@ -26,7 +26,8 @@ def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Progres
         A description of each completed step.
 
     Raises:
-        CommandError: The contracts are of another version, or a migration is due while the hub runs.
+        OtherContractVersionError: The contracts are of another version.
+        CommandError: The chain has other contracts, or a migration is due while the hub runs.
     """
     with lock_hub(config):
         require_no_restore(settings)

@@ -17,6 +17,7 @@ from collegium.chain.sender import TransactionSender
 from collegium.chain.transactions import CallData
 from collegium.chain.values import parse_bytes
 from contracts.protocol import abi
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.views import InvalidViewError, SeedStatus, SeedView
@@ -81,6 +82,7 @@ def deploy(
     if test_token_holder is not None:
         token = create("TestToken", test_token_holder)
     return Deployment(
+        contract_version=CONTRACT_VERSION,
         chain_id=chain_id,
         council=council,
         registry=registry,

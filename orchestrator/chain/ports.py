@@ -246,6 +246,9 @@ class ChainReader(Protocol):
     def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
         """Return all events of the deployment's contracts in an inclusive block range, in order."""
 
+    def find_event_blocks(self, first_block: int, last_block: int) -> set[int]:
+        """Return the numbers of the blocks with events in an inclusive range, without reading headers."""
+
     def is_due(self, task: int) -> bool:
         """Return whether a task's open round can move to its next phase in the next block."""
 

@@ -6,10 +6,10 @@ from typing import Any
 
 from collegium.chain.bindings import ContractReader, LogDecoder
 from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
-from collegium.chain.logs import fetch_block_logs
+from collegium.chain.logs import fetch_block_logs, iter_log_ranges
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import RelaySkipped, emitter_addresses
+from contracts.protocol.events import EventDecoder, RelaySkipped, emitter_addresses
 from orchestrator.chain.ports import Block, ChainError, IndexedEvent
 
 _BATCH_BLOCKS = 100
@@ -30,6 +30,7 @@ class RpcChainReader:
         self._pending = ContractReader(self._rpc, deployment.addresses, "pending")
         self._decoder = LogDecoder(deployment.addresses)
         self._emitters = emitter_addresses(deployment)
+        self._deployment = deployment
 
     def head(self) -> Block:
         """Return the latest block."""
@@ -58,6 +59,15 @@ class RpcChainReader:
         return [
             event for batch in self._batches(first_block, last_block) for event in self._read_events(batch)
         ]
+
+    def find_event_blocks(self, first_block: int, last_block: int) -> set[int]:
+        """Return the numbers of the blocks with events in an inclusive range, from the endpoint's log index.
+
+        An omission is not detected, so the blocks must be too old for a lagging node to lack them.
+        """
+        topics = [EventDecoder(self._deployment).state_changing_topics]
+        ranges = iter_log_ranges(self._rpc, self._emitters, topics, range(first_block, last_block + 1))
+        return {int(log["blockNumber"], 16) for _, logs in ranges for log in logs}
 
     def is_due(self, task: int) -> bool:
         """Return whether a task's open round can move to its next phase in the next block."""

@@ -17,6 +17,8 @@ from orchestrator.events.rules import Announcement, translate_chain_event
 from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
 
 _BATCH_BLOCKS = 500
+_RECENT_BLOCKS = 10_000
+"""Each of the latest blocks is read. Older ones are taken as final, and skipped if they have no events."""
 _EVENTS_PER_TRANSACTION = 500
 """Limits how long indexing blocks other writers. One block's events are never split."""
 RESTORED_AFTER_S = 60
@@ -151,12 +153,27 @@ class Indexer:
     def _read(self, parent: Block | None, head: Block) -> Iterator[_Batch]:
         """Yield consistent batches from after ``parent`` (None: the deployment block) up to the head."""
         first_block = self.first_block if parent is None else parent.number + 1
+        if old := range(first_block, head.number - max(_RECENT_BLOCKS, self.confirmations)):
+            yield from self._read_old(old)
+            parent, first_block = None, old.stop
         for first in range(first_block, head.number + 1, _BATCH_BLOCKS):
             batch = self._read_batch(first, min(first + _BATCH_BLOCKS - 1, head.number))
             if parent is not None and batch.blocks[0].parent_hash != parent.hash:
                 raise ChainError("the chain was reorganised while it was read")
             parent = batch.last
             yield batch
+
+    def _read_old(self, blocks: range) -> Iterator[_Batch]:
+        """Yield batches that cover the blocks with events, or with a transaction of the outbox."""
+        logger.info("searching blocks %d to %d for events", blocks[0], blocks[-1])
+        numbers = self.reader.find_event_blocks(blocks[0], blocks[-1])
+        with self.database.read() as unit:
+            settled = [each.block_number for each in unit[OutboxRepository].settled_from_block(blocks[0])]
+        numbers |= {number for number in settled if number is not None and number in blocks}
+        for _, group in groupby(sorted(numbers), lambda number: number // _BATCH_BLOCKS):
+            nearby = list(group)
+            logger.info("reading block %d of %d", nearby[0], blocks[-1])
+            yield self._read_batch(nearby[0], nearby[-1])
 
     def _read_batch(self, first: int, number: int) -> _Batch:
         blocks = self.reader.blocks(first, number)

@@ -21,6 +21,7 @@ from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol import abi
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.codec import abi_type
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
@@ -433,6 +434,7 @@ class ChainDriver:
             for account in (RELAYER, FUNDER):
                 self.transact(account, token, calldata("TestToken", "approve", treasury, 10**6 * TOKEN))
         return Deployment(
+            contract_version=CONTRACT_VERSION,
             chain_id=int(self.rpc("eth_chainId"), 16),
             council=council,
             registry=registry,

@@ -9,6 +9,7 @@ import pytest
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.codec import abi_encode, abi_type, format_signature
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event, EventDecoder
@@ -49,6 +50,7 @@ class EvmChain:
         tasks = self._deploy("Tasks", registry, future_rounds, MIN_PHASE_S)
         rounds = self._deploy("Rounds", registry, tasks, randomness, Settlement=settlement)
         self.deployment = Deployment(
+            contract_version=CONTRACT_VERSION,
             chain_id=1,
             council=council,
             registry=registry,

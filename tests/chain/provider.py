@@ -206,6 +206,9 @@ class Provider:
         quirks, method, parameters = self.quirks, request["method"], request["params"]
         if method in quirks.lacks:
             raise InjectedRpcError("Method not found")
+        if any(isinstance(each, dict) and None in each.values() for each in parameters):
+            # EthereumJS does this, and no request needs a null, so every provider here is as strict.
+            raise InjectedRpcError("null in a call object")
         if "pending" in parameters and not quirks.supports_pending:
             raise InjectedRpcError("unknown block")
         if method == "eth_sendRawTransaction" and quirks.base_fee == "none" and parameters[0][:4] == "0x02":

@@ -47,6 +47,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
         node.task(99)
     return {
         "hub": [(each.event, each.block_hash) for each in reader.events(at.block, head)],
+        "event blocks": reader.find_event_blocks(at.block, head),
         "next block": (reader.is_due(1), reader.seats(1)),
         "block digests": endpoint.block_digests(at.block, at.block + 15),
         "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
@@ -198,3 +199,16 @@ def test_provider_check_reports_missing_capabilities(played: World) -> None:
     for alter in (without_bloom, without_logs):
         with running_provider(url, alter=alter) as provider:
             assert not_ok(provider.url) == {"logs": "failed"}
+
+
+def test_contract_creation_is_estimated_without_a_recipient(played: World) -> None:
+    with running_provider(played.anvil.rpc_url) as provider:
+        (gas,) = Rpc(provider.url).estimate_gas([{"to": None, "data": "0x00"}])
+    assert isinstance(gas, int)
+
+
+def test_log_search_finds_the_same_blocks_as_reading_all(played: World) -> None:
+    span = played.deployment.block, played.reader.head().number
+    assert played.reader.find_event_blocks(*span) == {
+        each.block_number for each in played.reader.events(*span)
+    }

@@ -238,3 +238,14 @@ def test_deeply_nested_responses_do_not_crash_the_process(options: Callable[...,
         done = run(program, *options(rpc_url=url))
     assert done.returncode == 2, (done.returncode, done.stderr)
     assert "no verdict" in done.stderr
+
+
+def test_another_version_gets_no_verdict_and_a_forgery_is_wrong(
+    history: ChainHistory, command: Callable[..., Any], tmp_path: Path
+) -> None:
+    deployment, file = history.driver.deployment, tmp_path / "other.json"
+    file.write_bytes(deployment.model_copy(update={"contract_version": 2}).to_json())
+    result = command("--json", deployment=file)
+    assert (result.exit_code, json.loads(result.stdout)["error"]["code"]) == (2, "other_contract_version")
+    file.write_bytes(deployment.model_copy(update={"rounds": deployment.lens}).to_json())
+    assert command(deployment=file).exit_code == 1

@@ -36,7 +36,7 @@ from contracts.protocol.signatures import derive_address
 from tests.chain.anvil import RICH_KEYS, running_anvil
 from tests.chain.driver import COUNCIL_LINE, ChainDriver, RoundScript
 from tests.chain.mutations import with_events
-from tests.chain.provider import InjectedRpcError, tampering_proxy
+from tests.chain.provider import InjectedRpcError, Provider, running_provider, tampering_proxy
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
 from tests.chain.test_verify import PINNED, changed, find_wrong_fact, read_facts
 from tests.chain.test_verify_endpoint import endpoint
@@ -408,3 +408,55 @@ def test_the_documents_examples_work(driver: ChainDriver, monkeypatch: pytest.Mo
     assert bash(by_hand) == 0
     file.write_text(file.read_text().replace("task: 1", "task: 2"))
     assert bash(by_hand) != 0
+
+
+@contextmanager
+def pruned_provider(driver: ChainDriver, age_blocks: int, max_log_blocks: int) -> Iterator[Provider]:
+    """Show the chain after many empty blocks. Each log query takes a block, and 8 blocks have state."""
+    real = driver.block()
+    head = real + age_blocks
+
+    def rewrite(request: dict[str, Any]) -> dict[str, Any]:
+        nonlocal head
+        match request["method"], request["params"]:
+            case (("eth_call" | "eth_getCode"), [subject, block]):
+                if int(block, 16) <= head - 8:
+                    raise InjectedRpcError("historical state is not available")
+                return request | {"params": [subject, "latest"]}
+            case "eth_getBlockByNumber", [block, _]:
+                return request | {"params": [hex(min(real, int(block, 16))), False]}
+            case "eth_getLogs", [query]:
+                head += 1
+                first, last = int(query["fromBlock"], 16), int(query["toBlock"], 16)
+                if last - first >= max_log_blocks:
+                    raise InjectedRpcError("the range is too wide")
+                first, last = (first, min(last, real)) if first <= real else (0, 0)
+                return request | {"params": [query | {"fromBlock": hex(first), "toBlock": hex(last)}]}
+        return request
+
+    def alter(request: dict[str, Any], result: Any) -> Any:
+        if request["method"] == "eth_getBlockByNumber":
+            return result | {"number": request["params"][0]}
+        return hex(head) if request["method"] == "eth_blockNumber" else result
+
+    with running_provider(driver.anvil.rpc_url, alter=alter) as provider:
+        provider.rewrite = rewrite
+        yield provider
+
+
+@pytest.mark.parametrize(
+    ("age_blocks", "max_log_blocks", "max_queries"), [(16_000_000, 10**9, 2), (150_000, 10_000, 20)]
+)
+def test_old_chain_with_pruned_state_is_searched_once(
+    driver: ChainDriver, age_blocks: int, max_log_blocks: int, max_queries: int
+) -> None:
+    with (
+        pruned_provider(driver, age_blocks, max_log_blocks) as provider,
+        watching(driver, rpc_urls=[provider.url]) as watcher,
+    ):
+        for now_unix_s, limit in ((NOW, max_queries), (NOW + REVERIFY_INTERVAL_S, 1)):
+            provider.requests_by_method.clear()
+            watcher.check(now_unix_s)
+            assert watcher.status.ok
+            assert watcher.status.verified_rounds == 1
+            assert 0 < provider.requests_by_method["eth_getLogs"] <= limit

@@ -22,6 +22,7 @@ from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
 from contracts.digests import sha256_digest
 from contracts.protocol import events, settlement
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening
 from contracts.protocol.phase import Phase
@@ -74,6 +75,7 @@ PROPOSED = (AARE, CASSARATE, DOUBS)
 
 CONTRACT = address(99)
 DEPLOYMENT = Deployment(
+    contract_version=CONTRACT_VERSION,
     chain_id=31337,
     council=CONTRACT,
     registry=CONTRACT,
@@ -166,6 +168,10 @@ class ScriptedChain:
     def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
         """The events of a range of blocks."""
         return [each for each in self.indexed if first_block <= each.block_number <= last_block]
+
+    def find_event_blocks(self, first_block: int, last_block: int) -> set[int]:
+        """The blocks of a range that have events."""
+        return {each.block_number for each in self.events(first_block, last_block)}
 
     def is_due(self, task: int) -> bool:
         """Not used by these tests."""

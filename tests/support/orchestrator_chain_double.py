@@ -135,6 +135,10 @@ class ChainDouble:
             event for number in range(first_block, last_block + 1) for event in self._mined(number).events
         ]
 
+    def find_event_blocks(self, first_block: int, last_block: int) -> set[int]:
+        """The blocks of a range that have events."""
+        return {each.block_number for each in self.events(first_block, last_block)}
+
     def is_due(self, task: int) -> bool:
         state = self._pending()
         return task in state.tasks and state.is_due(state.tasks[task].latest)

@@ -10,6 +10,7 @@ from eth_utils.crypto import keccak
 from collegium.chain.safe_web3 import Account
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceAction, GovernanceActionFile, GovernanceCall
 from contracts.protocol.messages import (
@@ -54,6 +55,7 @@ TERMS = {
 }
 FIRST_BLOCK_UNIX_S = 1_800_000_000
 DEPLOYMENT = Deployment(
+    contract_version=CONTRACT_VERSION,
     chain_id=31337,
     council="0x" + "17" * 20,
     registry="0x" + "13" * 20,

@@ -1,5 +1,6 @@
 """A deployment and terms for tests of the protocol's types; no two fields have the same value."""
 
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.terms import Terms
@@ -14,6 +15,7 @@ def digest(byte: int) -> str:
 
 
 DEPLOYMENT = Deployment(
+    contract_version=CONTRACT_VERSION,
     chain_id=31337,
     council=address(101),
     registry=address(102),

@@ -25,6 +25,7 @@ from collegium.system.checks import (
     ok,
 )
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
+from collegium.verify.deployed import describe_wrong_contracts
 from contracts.api.health import VERSION_HEADER
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
@@ -42,7 +43,7 @@ from tier_global.node.factory import (
     load_signing_key,
     read_deployment,
 )
-from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.chain_view import JsonRpcChainView, translate_chain_errors
 from tier_global.supernode.supervisor import is_running, needs_restart, require_free_port
 
 _TIMEOUT_S = 20.0
@@ -85,6 +86,10 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
     checks += [each.model_copy(update={"name": f"chain's {each.name}"}) for each in provider]
     try:
         chain = JsonRpcChainView(config.rpc_url, deployment)
+        with translate_chain_errors():
+            problem = describe_wrong_contracts(config.rpc_url, deployment)
+        version = f"the contracts' code is that of version {deployment.contract_version}"
+        checks.append(failed("contract code", problem) if problem else ok("contract code", version))
         checks.append(ok("council", describe_council(chain, deployment)))
         node = chain.node(config.address)
         if not (is_admitted := node.admitted):

@@ -15,8 +15,6 @@ from contracts.protocol.views import InvalidViewError, NodeView, RoundView, Task
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 
 _T = TypeVar("_T")
-_ALL_BLOCKS = 1 << 40
-"""Block range per log query: unlimited, because one node has few approvals."""
 
 
 class ChainView(Protocol):
@@ -85,7 +83,7 @@ class JsonRpcChainView:
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with translate_chain_errors():
             backwards = range(self.rpc.request_int("eth_blockNumber"), self.deployment.block - 1, -1)
-            for _, logs in iter_log_ranges(self.rpc, [self.deployment.tasks], topics, backwards, _ALL_BLOCKS):
+            for _, logs in iter_log_ranges(self.rpc, [self.deployment.tasks], topics, backwards):
                 if logs:
                     # An endpoint may return logs in any order.
                     event = LogDecoder({"Tasks": self.deployment.tasks}).decode(max(logs, key=_position))

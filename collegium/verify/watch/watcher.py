@@ -64,6 +64,7 @@ class Watcher:
         self._webhook = webhook
         self._log = log
         self._verified_unix_s: int | None = None
+        self._last_agreed: CrossCheckedChain | None = None
         self._notes: set[str] = set()
         self.status = folder.status
 
@@ -121,8 +122,12 @@ class Watcher:
         # Always query first, so that unconfirmed contracts cause an outage here rather than a wrong fact.
         if endpoints.is_last_closed(config.task, last) and is_recent and self.status.ok:
             return None
+        if self._last_agreed is not None:
+            endpoints.reuse_history(self._last_agreed)
         cache = self._folder.cache
         verdict = verify_at(endpoints, config.source, config.task, config.signers, Comparison(), cache)
+        # An endpoint may have left out a log, so any doubt makes the next check read all.
+        self._last_agreed = endpoints if verdict.ok else None
         if verdict.wrong and (verdict.wrong.suspect, verdict.wrong.found) == (Suspect.STORE, MISSING):
             # A store may be late, or not mounted.
             raise ArtifactSourceError(verdict.wrong.message)

@@ -2,7 +2,9 @@
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, get_args
 
 import pytest
@@ -14,6 +16,7 @@ from orchestrator.rounds.reports import read_report
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS, task_spec
+from tests.support.task_specs import changed
 
 REPORT = {
     "kind": "train",
@@ -116,6 +119,25 @@ def test_only_readable_reports_are_returned(rig: Rig) -> None:
     first = next(item for item in items if item["node"] == whole["proposers"][0])
     assert first["report"] == {key: REPORT[key] for key in first["report"]}
     assert all(item["report"] is None for item in items if item is not first)
+    assert all(item["weight_share"] is None for item in items)
+
+
+def test_weights_are_read_from_the_proposals(tmp_path: Path, databases: Databases) -> None:
+    spec = changed(task_spec(), aggregation={"rule": "weighted_mean"})
+    with closing(Rig(tmp_path, databases.new(tmp_path))) as rig:
+        rig.start_task(spec_digest=rig.put(spec.canonical_bytes()), proposers=3)
+        state = rig.round_in("training")
+        for node, records in zip(state["proposers"], (400, 900, 1600), strict=True):
+            digest = rig.put(records.to_bytes(8, "little") + BY_ADDRESS[node].adapter(1))
+            body = BY_ADDRESS[node].proposal(DOMAIN, state, adapter_digest=digest)
+            rig.post("/v1/tasks/1/rounds/1/proposals", body)
+        rig.commit_all()
+        rig.reveal_all()
+        rig.round_in("attesting")
+        shares = {
+            each["node"]: each["weight_share"] for each in rig.get("/v1/tasks/1/rounds/1/reports")["items"]
+        }
+    assert [shares[node] for node in state["proposers"]] == pytest.approx([2 / 9, 3 / 9, 4 / 9])
 
 
 NO_REPORTS = (

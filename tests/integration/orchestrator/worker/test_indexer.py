@@ -504,3 +504,28 @@ def test_reorged_advance_that_ended_an_earlier_phase_is_requested_again(rig: Rig
     with rig.database.read() as unit:
         known = unit[OutboxRepository].by_keys(["advance:1:1:requested", "advance:1:1:opening"])
     assert sorted(intent.attempts for intent in known.values()) == [1, 2]
+
+
+def test_old_blocks_without_events_are_skipped(
+    rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orchestrator.chain.projection.queries.KEPT_BLOCKS", 5)
+    rig.start_task()
+    rig.chain.mine(20)
+    following = Indexer(rig.database, rig.chain, rig.clock, 1, RULES.confirmations)
+    following.run_once()
+    expected, empty = projection(rig), rig.chain.head().number - 10
+    with rig.database.write() as unit:
+        # A transaction that emitted no event must not be taken for one that left the chain.
+        intent = unit[OutboxRepository].settled_from_block(1)[0]
+        moved = replace(intent, block_number=empty - 3, block_hash=rig.chain.block(empty - 3).hash)
+        unit[OutboxRepository].save(moved, intent.status)
+        settled = unit[OutboxRepository].settled_from_block(1)
+    monkeypatch.setattr(indexer, "_RECENT_BLOCKS", 5)
+    monkeypatch.setattr(rig.chain, "blocks", read := Mock(wraps=rig.chain.blocks))
+
+    following.rebuild()
+    assert projection(rig) == expected == projection_from_scratch(rig, tmp_path / "fresh")
+    assert not any(each.args[0] <= empty <= each.args[1] for each in read.call_args_list)
+    with rig.database.read() as unit:
+        assert unit[OutboxRepository].settled_from_block(1) == settled

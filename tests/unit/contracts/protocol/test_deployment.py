@@ -4,9 +4,12 @@ import json
 
 import pytest
 
-from contracts.protocol.deployment import Deployment, InvalidDeploymentError
+from contracts.protocol.abi import CONTRACT_VERSION
+from contracts.protocol.deployment import Deployment, InvalidDeploymentError, OtherContractVersionError
+from contracts.protocol.invite import Invite
 
 FIELDS = {
+    "contract_version": CONTRACT_VERSION,
     "chain_id": 31337,
     "registry": "0xCf7Ed3AccA5a467e9e704C703E8D87F634fB0Fc9",
     "tasks": "0xDc64a140Aa3E981100a9becA4E685f962f0cF6C9",
@@ -35,6 +38,7 @@ def test_file_round_trips_and_addresses_are_checksummed() -> None:
     [
         ({"rounds": "0x12"}, "rounds"),
         ({"chain_id": 0}, "chain_id"),
+        ({"contract_version": None}, "contract_version"),
         ({"block": -1}, "block"),
         ({"randomness_code_hash": "0x12"}, "randomness_code_hash"),
         ({"extra": 1}, "extra"),
@@ -49,3 +53,13 @@ def test_a_wrong_field_is_named(change: dict[str, object], where: str) -> None:
 def test_invalid_json_is_rejected() -> None:
     with pytest.raises(InvalidDeploymentError, match="the file"):
         Deployment.parse(b"{")
+
+
+@pytest.mark.parametrize("version", [CONTRACT_VERSION - 1, CONTRACT_VERSION + 1])
+def test_another_version_is_recognized_whatever_its_fields(version: int) -> None:
+    for fields in (FIELDS, {"unknown": 1}):
+        deployment = {**fields, "contract_version": version}
+        with pytest.raises(OtherContractVersionError):
+            Deployment.parse(json.dumps(deployment).encode())
+        with pytest.raises(OtherContractVersionError):
+            Invite.parse(json.dumps({"deployment": deployment}))

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Cancel, GovernanceAction, Pause
 from deploy.consortium.deployed.council import council_approval
@@ -11,7 +12,7 @@ from deploy.consortium.layout import RunLayout
 CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors", "settlement", "randomness")
 DEPLOYMENT = Deployment.model_validate(
     {name: "0x" + str(digit) * 40 for digit, name in enumerate(CONTRACTS, start=1)}
-    | {"chain_id": 1, "block": 0, "treasury": None}
+    | {"contract_version": CONTRACT_VERSION, "chain_id": 1, "block": 0, "treasury": None}
 )
 
 

@@ -10,13 +10,14 @@ from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
 from collegium.chain.errors import ChainError, ContractRevertError
-from contracts.protocol.abi import load
+from contracts.protocol.abi import CONTRACT_VERSION, load
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 ADDRESS = "0x5FbDB2315678afecb367f032d93F642f64180aa3"
 DEPLOYMENT = Deployment(
+    contract_version=CONTRACT_VERSION,
     chain_id=1,
     registry=ADDRESS,
     tasks=ADDRESS,
