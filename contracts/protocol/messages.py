@@ -22,6 +22,7 @@ from pydantic import (
 
 from contracts.digests import Digest, format_digest
 from contracts.errors import InvalidMessageError
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.signatures import (
     StructMember,
@@ -41,7 +42,7 @@ UNAVAILABLE_SCORE = BROKEN_SCORE + 1
 MAX_REPORT_BYTES = 1 << 20
 MAX_PROPOSERS = 16
 ZERO_ADDRESS = "0x" + "00" * 20
-_NAME, _VERSION = "Collegium", "3"
+_NAME, _VERSION = "Collegium", str(CONTRACT_VERSION)
 
 
 # Cached: a checksum needs a Keccak hash, and the same addresses recur in every round.

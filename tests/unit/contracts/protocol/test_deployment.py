@@ -1,13 +1,18 @@
 """Deployment files."""
 
 import json
+from pathlib import Path
+from typing import get_args
 
 import pytest
 
-from contracts.protocol.abi import CONTRACT_VERSION
+from contracts.digests import sha256_digest
+from contracts.protocol.abi import CONTRACT_VERSION, ContractName, load
 from contracts.protocol.deployment import Deployment, InvalidDeploymentError, OtherContractVersionError
 from contracts.protocol.invite import Invite
 
+BYTECODE_DIGESTS = {3: "0x4e7817ca39600a31290131c42607a05850310d9af3a8b040c1e3a5f1b278a8d3"}
+"""By contract version. Never change a released entry: the verifier would call its deployments forgeries."""
 FIELDS = {
     "contract_version": CONTRACT_VERSION,
     "chain_id": 31337,
@@ -63,3 +68,14 @@ def test_another_version_is_recognized_whatever_its_fields(version: int) -> None
             Deployment.parse(json.dumps(deployment).encode())
         with pytest.raises(OtherContractVersionError):
             Invite.parse(json.dumps({"deployment": deployment}))
+
+
+def test_changed_bytecode_needs_a_new_version() -> None:
+    names = sorted(set(get_args(ContractName)) - {"TestToken"})
+    digest = sha256_digest("".join(load(name).runtime.bytecode for name in names).encode())
+    assert BYTECODE_DIGESTS.get(CONTRACT_VERSION) == digest, (
+        "raise CONTRACT_VERSION and the EIP-712 version in Solidity, then add the new digest"
+    )
+    assert f"contract version {CONTRACT_VERSION}" in (Path(__file__).parents[4] / "CHANGELOG.md").read_text(
+        "utf-8"
+    )
