@@ -8,7 +8,7 @@ from examples.common.datasets import Row, read_rows, sample, split
 from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
-ALPHA = 1.0
+NETWORKS, ALPHA = 3, 1.0
 TRAINING_HEADLINES, TEST_HEADLINES = 1800, 600
 
 
@@ -34,14 +34,18 @@ def generate_headline(number: int) -> Row:
     return {"text": f"{number} {verb}", "label": label}
 
 
+def split_headlines(rows: list[Row]) -> tuple[list[Row], list[Row]]:
+    """Sample the networks' headlines and the test set. A headline that occurs twice is never in both."""
+    train, test = split({row["text"]: row for row in rows}.values(), 0.2)
+    return sample(train, TRAINING_HEADLINES), sample(test, TEST_HEADLINES)
+
+
 def run(options: Options) -> Iterator[Result]:
     """Classify financial headlines among three networks with skewed labels."""
     rows = read_headlines(options.data) if options.data else list(map(generate_headline, range(45)))
-    # A headline that occurs twice must not be both trained and tested on.
-    train, test = split({row["text"]: row for row in rows}.values(), 0.2)
-    train, test = sample(train, TRAINING_HEADLINES), sample(test, TEST_HEADLINES)
+    train, test = split_headlines(rows)
     for method, file in {"P-tuning": "p-tuning.toml", "LoRA": "lora.toml"}.items():
-        trained = options.simulate(options.load_task(HERE / file), train, networks=3, alpha=ALPHA)
+        trained = options.simulate(options.load_task(HERE / file), train, networks=NETWORKS, alpha=ALPHA)
         yield Comparison(f"{method}: accuracy", trained.evaluate(test), "accuracy")
 
 
