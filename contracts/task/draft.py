@@ -66,7 +66,7 @@ _COMMENTS = {
     "columns": "as your files name them; this table stays on your machine",
     "data.template": '"plain" joins the messages, for a model without a usable chat template',
     "data.max_tokens": "longer sequences need more memory",
-    "data.stratum_weights": "the mix of labels for which the shared model's probabilities hold",
+    "data.stratum_weights": "probabilities hold for this mix; correct it if the sample is untypical",
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
     "training.epochs": "passes over a hospital's records per round",
@@ -74,6 +74,7 @@ _COMMENTS = {
     "early_stopping.min_improvement": "nats by which a round should lower the loss",
     "privacy.epsilon": "of the whole task; the noise follows from it",
 }
+_INLINE_TABLES = ("data.stratum_weights",)
 _ORDER = ("name", "purpose", "model", "rounds", "hospital_size", "columns", "data", "adapter", "training")
 
 
@@ -256,13 +257,13 @@ def _list_paths(settings: Settings, prefix: str = "") -> Iterator[str]:
 
 
 def _format_table(table: Settings, prefix: str) -> Iterator[str]:
-    def is_section(value: object) -> bool:
-        return isinstance(value, dict) and prefix.count(".") < 3
+    def is_section(key: str, value: object) -> bool:
+        return isinstance(value, dict) and prefix.count(".") < 3 and prefix + key not in _INLINE_TABLES
 
-    for key, value in sorted(table.items(), key=lambda item: is_section(item[1])):
+    for key, value in sorted(table.items(), key=lambda item: is_section(*item)):
         path = prefix + _format_key(key)
         comment = f"  # {_COMMENTS[path]}" if path in _COMMENTS else ""
-        if is_section(value):
+        if is_section(key, value):
             yield f"\n[{path}]{comment}"
             yield from _format_table(value, f"{path}.")
         elif value is not None:

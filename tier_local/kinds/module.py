@@ -389,6 +389,11 @@ class Classifier(ModuleKind[OptionsT]):
         """Return the index of a record's label."""
         return self.labels.index(str(fields[self.data.target]))
 
+    def count_labels(self, examples: Sequence[ArrayExample]) -> NDArray[np.int64] | None:
+        """Count the targets, or the records' labels where `parse` returns something other than an index."""
+        indices = [each.stratum if each.target.ndim else int(each.target) for each in examples]
+        return np.bincount(indices, minlength=len(self.labels))
+
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
         """Return the cross-entropy."""
         return nn.functional.cross_entropy(outputs, targets, reduction="none")

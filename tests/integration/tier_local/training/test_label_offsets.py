@@ -124,7 +124,7 @@ def test_a_language_model_applies_offsets_to_whole_labels(labels: list[str], tmp
     expected = torch.from_numpy(plain + offsets).log_softmax(dim=1)[range(4), [0, 1, 0, 0]]
     assert site.compute_losses(trained, offsets) == pytest.approx(-expected.numpy())
     (folder := tmp_path / "export").mkdir()
-    site.kind.export(site.spec, trained, ExportOptions(base="base", label_offsets=offsets), folder)
+    site.kind.export(site.spec, trained, ExportOptions(label_offsets=offsets), folder)
     assert json.loads((folder / OFFSETS_FILE).read_text()) == offsets.tolist()
 
 
