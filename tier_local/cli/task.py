@@ -95,7 +95,7 @@ def check(
         typer.Option(min=1, help="Preview the real record at this line instead of a synthetic one."),
     ] = None,
     out: Annotated[
-        Path | None, typer.Option(help="Write a hospital's train.jsonl and heldout.jsonl into this folder.")
+        Path | None, typer.Option(help="Folder for a hospital's train.jsonl, heldout.jsonl and test.jsonl.")
     ] = None,
     presidio: Annotated[
         str | None,

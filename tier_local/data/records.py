@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -29,6 +30,9 @@ from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
 HELDOUT_FILE = "heldout.jsonl"
+TEST_FILE = "test.jsonl"
+"""The records that neither train nor vote. A data set may have none."""
+RECORD_FILES = (TRAINING_FILE, HELDOUT_FILE, TEST_FILE)
 MAX_RECORD_BYTES = 1 << 20
 
 Role = Literal["system", "user", "assistant"]
@@ -63,7 +67,7 @@ class Record:
     patient: bytes | None = None
     fields: Mapping[str, Any] | None = None
 
-    @property
+    @cached_property
     def identity(self) -> str:
         """The content by which the consent ledger recognizes the record."""
         if self.fields is not None:

@@ -114,7 +114,7 @@ def init(
     from collegium.system.privileges import find_owner, resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from collegium.system.setup import enable_unit, require_systemd
-    from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+    from tier_local.data.records import RECORD_FILES
     from tier_local.hospital.units import render_hospital_units
     from tier_local.models.model_cache import add_by_name
     from tier_local.provisioning import hospital as hospitals
@@ -172,7 +172,7 @@ def init(
             records is not None
             and records.is_dir()
             and find_owner(home) is not None
-            and grant_read_access(owner_name(home), records, (TRAINING_FILE, HELDOUT_FILE))
+            and grant_read_access(owner_name(home), records, RECORD_FILES)
         )
         if model is not None:
             typer.echo(f"fetching {model} …", err=True)
@@ -184,7 +184,7 @@ def init(
     lines = [
         f"{hospital.name} is in {home}, with its settings in {file.name}" + ("." if text else " unchanged."),
         *(
-            [f"The user {owner_name(home)} may now read the two files in {records} (through an ACL)."]
+            [f"The user {owner_name(home)} may now read the records in {records} (through an ACL)."]
             * is_access_granted
         ),
         *describe_service(

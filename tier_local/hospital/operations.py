@@ -26,6 +26,7 @@ from contracts.job import JobKind
 from contracts.task import TaskSpec
 from tier_local.data.records import (
     HELDOUT_FILE,
+    RECORD_FILES,
     TRAINING_FILE,
     Record,
     is_plain_patient_id,
@@ -286,7 +287,7 @@ class Hospital:
         """Delete a data set's records. The consent ledger still knows which rounds used them."""
         self.require_own_data_folder()
         folder = self._find_dataset(name)
-        for file in (TRAINING_FILE, HELDOUT_FILE):
+        for file in RECORD_FILES:
             (folder / file).unlink(missing_ok=True)
         if folder != self.settings.data_folder and not any(folder.iterdir()):
             folder.rmdir()
@@ -616,7 +617,7 @@ def hash_policy(policy: Policy) -> str:
 
 
 def _read_dataset(folder: Path) -> Iterator[Record]:
-    for name in (TRAINING_FILE, HELDOUT_FILE):
+    for name in RECORD_FILES:
         # A missing or damaged file must not prevent a withdrawal.
         with suppress(InvalidInputError):
             yield from read_records_by_line(folder / name, lambda _: None).values()

@@ -14,7 +14,7 @@ from collegium.system.files import atomic_write, locked_folder
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import BaseModelSpec
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.data.records import RECORD_FILES
 from tier_local.devices import AttnImplementation, DeviceSetting, require_device_files, requires_gpu
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
@@ -49,8 +49,8 @@ class HospitalSettings(BaseModel):
     Certificates from any other CA are rejected.
     """
     data_folder: Path
-    """The folder of records: train.jsonl for training, heldout.jsonl for voting. The policy must list it.
-    Named data sets are its subfolders.
+    """The folder of records: train.jsonl for training, heldout.jsonl for voting, test.jsonl for comparing
+    models. The policy must list it. Named data sets are its subfolders.
     """
     model_cache: Path = Path("models")
     """The folder of base models. The site only reads it."""
@@ -114,7 +114,7 @@ class HospitalSettings(BaseModel):
         return {
             name: folder
             for name, folder in (named | {DEFAULT_DATASET: self.data_folder}).items()
-            if any(os.path.exists(folder / file) for file in (TRAINING_FILE, HELDOUT_FILE))
+            if any(os.path.exists(folder / file) for file in RECORD_FILES)
         }
 
     def signed_file(self, settings_file: Path) -> Path:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from collegium.system.sandbox import Sandbox
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.data.records import RECORD_FILES
 from tier_local.devices import may_use_gpu
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.provisioning.members import find_members_folder
@@ -95,7 +95,7 @@ def _readable_paths(site: SiteFile) -> Iterator[Path]:
     yield site.model_cache
     yield site.data_folder
     # Listed separately, because they may be symlinks to another disk.
-    yield from (site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE))
+    yield from (site.data_folder / name for name in RECORD_FILES)
     if site.policy_file.exists():
         yield site.policy_file.parent if has_dedicated_folder(site) else site.policy_file
 
@@ -107,6 +107,6 @@ def has_dedicated_folder(site: SiteFile) -> bool:
     Otherwise it may read only the file that exists at start-up.
     """
     own = {site.policy_file, site.data_folder, site.state_folder, site.model_cache}
-    own |= {site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE)}
+    own |= {site.data_folder / name for name in RECORD_FILES}
     # Empty files, such as the kill switch, reveal nothing.
     return all(path in own or path.lstat().st_size == 0 for path in site.policy_file.parent.iterdir())

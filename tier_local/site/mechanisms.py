@@ -29,7 +29,7 @@ from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import RESTORED_FILE, TaskAccount
 from tier_local.site.policy.schema import Policy
-from tier_local.site.records import Dataset, RecordStore, Selection
+from tier_local.site.records import Dataset, Part, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import compute_private_statistics, compute_statistics
@@ -57,11 +57,11 @@ class Mechanism(ABC):
         """Raise unless the protection holds for this many more training steps, or else jobs."""
 
     @abstractmethod
-    def select(self, read: Callable[[JobKind], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
         """Choose the request's records.
 
         Args:
-            read: Returns the permitted training or held-out records.
+            read: Returns the permitted records of one part.
             begin: Applies the policy's limits to a number of records. The server sees its refusals.
         """
 
@@ -121,7 +121,7 @@ class _Plain(Mechanism):
     def admit(self, policy: Policy, count: int) -> None:
         pass
 
-    def select(self, read: Callable[[JobKind], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
         scope = self._scope
         usable = _read_for(scope.use, read)
         begin(len(records := usable.records))
@@ -190,7 +190,7 @@ class _Private(Mechanism):
         if self._settings.unit == "patient" and not RecordStore(self._scope).names_patients():
             raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
 
-    def select(self, read: Callable[[JobKind], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
         # A refusal has no noise, so it must not depend on how many records the task finds usable.
         begin(RecordStore(self._scope).count_lines())
         use = self._scope.use
@@ -272,7 +272,7 @@ class _Private(Mechanism):
         return TaskAccount(log, policy, self._scope.spec.digest, self._settings)
 
 
-def _read_for(use: JobKind, read: Callable[[JobKind], Dataset]) -> Selection:
+def _read_for(use: JobKind, read: Callable[[Part], Dataset]) -> Selection:
     if use == "statistics":
-        return Selection(read("train"), read("evaluate"))
+        return Selection(read("train"), read("evaluate"), test=read("test"))
     return Selection(training=read(use)) if use == "train" else Selection(heldout=read(use))

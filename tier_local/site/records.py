@@ -4,11 +4,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Literal
 
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
 from tier_local.data.records import (
     HELDOUT_FILE,
+    TEST_FILE,
     TRAINING_FILE,
     Record,
     count_lines,
@@ -23,6 +25,9 @@ from tier_local.site.scope import Scope
 from tier_local.training.task_model import AnyExample
 
 Dataset = EncodedDataset[AnyExample]
+Part = JobKind | Literal["test"]
+"""A part of a data set: that for a kind of job, or the test records."""
+_FILES = {"evaluate": HELDOUT_FILE, "test": TEST_FILE}
 _MAX_LOGGED_REASONS = 3
 
 
@@ -34,16 +39,23 @@ class Selection:
         training: The training records with their examples.
         heldout: The held-out records with their examples.
         is_pooled: For each held-out record of a plain vote, whether its loss is summed across strata.
+        test: The test records. A server can only have them counted.
     """
 
     training: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     heldout: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     is_pooled: Sequence[bool] = ()
+    test: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+
+    @property
+    def parts(self) -> tuple[Dataset, Dataset, Dataset]:
+        """The training, the held-out and the test part."""
+        return self.training, self.heldout, self.test
 
     @property
     def records(self) -> list[Record]:
-        """The training records, followed by the held-out ones."""
-        return self.training.records + self.heldout.records
+        """The records of all parts, in their order."""
+        return [record for part in self.parts for record in part.records]
 
 
 @dataclass
@@ -96,7 +108,7 @@ class RecordStore:
         kind: AnyKind,
         cache: RecordCache,
         check: Callable[[], None],
-        use: JobKind,
+        use: Part,
         *,
         strict: bool = False,
     ) -> Dataset:
@@ -106,7 +118,7 @@ class RecordStore:
             kind: Tokenizes them.
             cache: Saves tokenizing the same records again.
             check: Called now and then. May raise to stop the work.
-            use: `evaluate` reads the held-out records, `train` the training records.
+            use: `evaluate` reads the held-out records, `train` the training records, and `test` the rest.
             strict: Raise for a record that does not fit the task, instead of skipping it. Never for a
                 server: a task that omits one label could probe whether any patient has that label.
 
@@ -117,6 +129,8 @@ class RecordStore:
             raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
         self._scope.require_policy()
         spec, file, reasons = self._scope.spec, self._get_file(use), list[str]()
+        if use == "test" and not file.exists():
+            return EncodedDataset([], [], [], 0)
         on_unusable = None if strict else reasons.append
         # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
         records: Sequence[Record] = read_records(file, spec.data, on_unusable)
@@ -151,5 +165,5 @@ class RecordStore:
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))
 
-    def _get_file(self, use: JobKind) -> Path:
-        return self._site.data_folder / (HELDOUT_FILE if use == "evaluate" else TRAINING_FILE)
+    def _get_file(self, use: Part) -> Path:
+        return self._site.data_folder / _FILES.get(use, TRAINING_FILE)

@@ -25,7 +25,7 @@ def compute_statistics(
     Args:
         kind: Defines the bins, from the task alone.
         strata: The names of the task's labels or strata.
-        selection: The training and the held-out records.
+        selection: All parts of the data set.
         min_cell_size: A cell with fewer patients is reported as 0.
     """
 
@@ -45,14 +45,15 @@ def compute_private_statistics(
     kind: AnyKind, strata: Sequence[str], selection: Selection, settings: DifferentialPrivacy
 ) -> DatasetStatistics:
     """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise."""
-    records, boundary = selection.records, len(selection.training.records)
+    records = selection.records
     chosen = {index for (index,) in sample_patients(group_by_unit(records, settings.unit), 1.0, 1)}
-    is_chosen = [index in chosen for index in range(len(records))]
+    is_chosen = (index in chosen for index in range(len(records)))
     # A record adds 1 to the total, to the held-out total, to its label, and to one bin of each feature.
     std = settings.statistics_noise_multiplier * math.sqrt(3 + min(len(kind.list_bins()), MAX_FEATURES))
-    sample = Selection(
-        selection.training.filter(is_chosen[:boundary]), selection.heldout.filter(is_chosen[boundary:])
+    training, heldout, test = (
+        part.filter(list(islice(is_chosen, len(part.records)))) for part in selection.parts
     )
+    sample = Selection(training, heldout, test=test)
     counts = _count_cells(
         kind, strata, sample, lambda cell: max(0, round(len(cell) + sample_gaussian(1, std)[0]))
     )
@@ -64,9 +65,8 @@ def _count_cells(
 ) -> DatasetStatistics:
     records, bins = selection.records, kind.list_bins()
     cells: defaultdict[tuple[str | None, str], list[Record]] = defaultdict(list)
-    for record, example in zip(
-        records, selection.training.examples + selection.heldout.examples, strict=True
-    ):
+    examples = (example for part in selection.parts for example in part.examples)
+    for record, example in zip(records, examples, strict=True):
         cells[None, strata[example.stratum]].append(record)
         for feature, index in zip(bins, kind.assign_bins(example), strict=True):
             cells[feature, bins[feature][index]].append(record)

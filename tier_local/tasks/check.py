@@ -22,6 +22,7 @@ from tier_local.data.identifiers import Detector, count_identifiers, match_patte
 from tier_local.data.layout import Header, Layout
 from tier_local.data.records import (
     HELDOUT_FILE,
+    TEST_FILE,
     TRAINING_FILE,
     InvalidRecordError,
     Record,
@@ -117,16 +118,19 @@ class CheckResult:
         """Return the report as JSON data.
 
         Args:
-            split: The train/held-out split, if files were written.
+            split: The split, if files were written.
             detector: Finds direct identifiers in the usable records.
         """
         usable = len(self.lines)
         strata_N = np.array(self.strata, dtype=np.int64)
-        heldout_N = np.zeros(usable, dtype=np.bool_) if split is None else split.is_held_out
         strata = []
         for number, name in enumerate(get_strata(self.data)):
-            records, held_out = int((strata_N == number).sum()), int(heldout_N[strata_N == number].sum())
-            written = {} if split is None else {"training": records - held_out, "heldout": held_out}
+            records, written = int((strata_N == number).sum()), {}
+            if split is not None:
+                held_out, test = (
+                    int(each[strata_N == number].sum()) for each in (split.is_held_out, split.is_test)
+                )
+                written = {"training": records - held_out - test, "heldout": held_out, "test": test}
             strata.append({"name": name, "records": records, **written})
         lengths = np.array(self.lengths or [0])
         return {
@@ -282,9 +286,9 @@ def preview_record(kind: AnyKind, checked: CheckResult, number: int | None = Non
 def write_split(
     checked: CheckResult, folder: Path, patient_hashes: Sequence[bytes] = (), *, is_private: bool = False
 ) -> Split:
-    """Hold out about 10% of the usable records; write `train.jsonl` and `heldout.jsonl` into `folder`.
+    """Write about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
 
-    The split is deterministic, and keeps each patient, or else near-duplicates, on one side. Existing files
+    The split is deterministic, and keeps each patient, or else near-duplicates, in one part. Existing files
     are replaced, and only their owner can read the new ones.
 
     Args:
@@ -295,7 +299,7 @@ def write_split(
             near-duplicates.
 
     Raises:
-        InvalidInputError: One of the two sets would be empty, or the files cannot be written.
+        InvalidInputError: The training or the held-out set would be empty, or the files cannot be written.
     """
     if (
         checked.features
@@ -313,7 +317,7 @@ def write_split(
     else:
         split = split_records(texts, strata_N)
     is_held_out = split.is_held_out
-    if is_held_out.all() or not is_held_out.any():
+    if (is_held_out | split.is_test).all() or not is_held_out.any():
         if is_private:
             raise InvalidInputError("cannot hold out a tenth of so few patients or records")
         if checked.patients:
@@ -328,9 +332,10 @@ def write_split(
         with (
             atomic_writer(folder / TRAINING_FILE, is_private=True) as train,
             atomic_writer(folder / HELDOUT_FILE, is_private=True) as heldout,
+            atomic_writer(folder / TEST_FILE, is_private=True) as test,
         ):
-            for line, is_out in zip(lines, is_held_out.tolist(), strict=True):
-                (heldout if is_out else train).write(line + b"\n")
+            for line, is_out, is_test in zip(lines, is_held_out, split.is_test, strict=True):
+                (heldout if is_out else test if is_test else train).write(line + b"\n")
     except OSError as error:
         raise InvalidInputError(f"cannot write into {folder}: {error.strerror}") from error
     return split

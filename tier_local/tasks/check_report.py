@@ -39,7 +39,7 @@ def format_check_report(report: Mapping[str, Any]) -> str:
                 lines.append(f"  warning: most values of {feature} are missing, or not among its categories")
         lines += _strata_lines(report["strata"], report["min_stratum_records"])
         lines.append(
-            f"{report['patients']} patients; each is either trained on or held out"
+            f"{report['patients']} patients; each is either trained on, held out or tested on"
             if report["patients"]
             else "warning: without --column patient=NAME, a patient can be both trained on and held out"
         )
@@ -72,7 +72,8 @@ def _strata_lines(strata: Sequence[Mapping[str, Any]], min_records: int) -> list
         name = f"stratum {stratum['name']}" if len(strata) > 1 else "all"
         line = f"{name}: {stratum['records']}"
         if "heldout" in stratum:
-            line += f", {stratum['training']} for training and {stratum['heldout']} held out"
+            line += f", {stratum['training']} for training, {stratum['heldout']} held out"
+            line += f" and {stratum['test']} for testing"
         if stratum["records"] < min_records:
             line += f"; ignored unless the whole network has at least {min_records}"
         lines.append(line)

@@ -79,7 +79,7 @@ def test_table_becomes_a_task_and_a_hospitals_files(
     assert "Smith" not in spoken
     written = [path for folder in (tmp_path, Path(cache[1])) for path in folder.rglob("*") if path.is_file()]
     holders = {path for path in written if b"Smith" in path.read_bytes()}
-    assert holders == {tmp_path / "site" / "train.jsonl", tmp_path / "site" / "heldout.jsonl"}
+    assert holders == {tmp_path / "site" / f"{part}.jsonl" for part in ("train", "heldout", "test")}
 
 
 def test_long_completions_with_strata_become_a_chat_task(

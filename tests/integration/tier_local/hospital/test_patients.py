@@ -13,7 +13,14 @@ from tests.integration.collegium.machine.test_backup import run
 from tests.support.local_world import run as run_process
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, Message, Record, read_records_by_line
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    RECORD_FILES,
+    TRAINING_FILE,
+    Message,
+    Record,
+    read_records_by_line,
+)
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.api import API
 from tier_local.hospital.operations import Hospital
@@ -103,7 +110,7 @@ def test_withdrawal_covers_a_patients_past_and_future_records(home: Path, task: 
     assert (result["records"], result["patients_not_found"], result["notices"][0]["records"]) == (6, 1, 3)
 
     register(home, task, export(tmp_path / "note.csv", 3))
-    records = read(home, TRAINING_FILE, HELDOUT_FILE)
+    records = read(home, *RECORD_FILES)
     with open_ledger(home / "state") as ledger:
         assert set(list_patients(records)) - set(list_patients(ledger.without_withdrawn(records))) == {
             patient

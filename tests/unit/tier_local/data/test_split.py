@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.task_specs import task_spec
 from tier_local.data.near_duplicates import group_near_duplicates
-from tier_local.data.split import split_records
+from tier_local.data.split import split_independently, split_patients, split_records
 from tier_local.tasks.check import CheckResult
 from tier_local.tasks.check_report import format_check_report
 
@@ -50,7 +50,7 @@ def test_duplicates_that_keep_records_in_training_are_counted() -> None:
     records, one = make_texts(300), np.zeros(600, dtype=np.int64)
     assert split_records(records, one[:300]).kept_in_training == 0
     parted = split_records([*records, *(f"{record} x" for record in records)], one)
-    # One duplicate in ten would be held out, and nine in ten of those have their twin in training.
+    # One duplicate in ten would be held out, and eight in ten of those have their twin in training.
     assert 25 <= parted.kept_in_training <= 85
     assert parted.is_held_out.sum() < 20
 
@@ -113,6 +113,20 @@ def test_every_stratum_with_two_distinct_records_is_on_both_sides() -> None:
     assert (is_out.sum(axis=1) == 1).all()
     alone = split_records(records[:3], np.array([0, 0, 1])).is_held_out
     assert alone[:2].sum() == 1
+
+
+def test_a_tenth_of_the_patients_is_only_tested_on() -> None:
+    patients = [str(number // 2) for number in range(600)]
+    by_patient = split_patients(patients, make_texts(600, words=2), np.zeros(600, dtype=np.int64))
+    for split in (by_patient, split_independently(patients)):
+        assert 40 <= split.is_test.sum() <= 80
+        assert not (split.is_test & split.is_held_out).any()
+        assert (split.is_test[::2] == split.is_test[1::2]).all()
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_the_test_set_takes_no_stratum_from_training(size: int) -> None:
+    assert not split_records(make_texts(200, words=5), np.arange(200) // size).is_test.any()
 
 
 def test_empty_input_gives_an_empty_split() -> None:

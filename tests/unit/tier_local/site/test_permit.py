@@ -448,7 +448,7 @@ def test_a_request_must_fit_its_job_and_task(hospital: Hospital, kind: Any, fiel
     ("pattern", "modules"),
     [
         (r"Released\(|Permit\(|encode_(reply|failure)|publish_(chunks|adapter)|\.publish\(", {"permit"}),
-        (r"read_records|TRAINING_FILE|HELDOUT_FILE", {"records"}),
+        (r"read_records|TRAINING_FILE|HELDOUT_FILE|TEST_FILE|RECORD_FILES", {"records"}),
         (r"RecordStore\(", {"permit", "mechanisms"}),
         (r"rehearse\(", {"permit", "dry_run"}),
         (r"is_admitted ?=", {"permit"}),

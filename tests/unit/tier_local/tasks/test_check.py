@@ -9,7 +9,7 @@ import pytest
 
 from contracts.task.data import ChatData, ChoicesData
 from tests.support.chat_tokenizer import CHATML, NO_SYSTEM, make_tokenizer
-from tier_local.data.records import read_records
+from tier_local.data.records import RECORD_FILES, read_records
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.encoding import Encoder
@@ -134,15 +134,14 @@ def test_written_records_are_readable_by_the_trainer(tmp_path: Path) -> None:
     raw.write_text("\n".join([*ODD, *(qa_line(f"{number} {'why ' * number}?") for number in range(50))]))
     tokenizer = make_tokenizer()
     checked = check(raw, CHAT, tokenizer)
-    is_held_out = write_split(checked, tmp_path / "out").is_held_out
-    train, heldout = (
-        read_records(tmp_path / "out" / name, CHAT) for name in ("train.jsonl", "heldout.jsonl")
-    )
-    assert (len(train), len(heldout)) == (np.sum(~is_held_out), np.sum(is_held_out))
+    split = write_split(checked, tmp_path / "out")
+    train, heldout, test = (read_records(tmp_path / "out" / name, CHAT, pytest.fail) for name in RECORD_FILES)
+    assert (len(heldout), len(test)) == (np.sum(split.is_held_out), np.sum(split.is_test))
+    assert len(train + heldout + test) == len(checked.lines)
     for records in (train, heldout):
         assert Encoder(tokenizer, CHAT).encode(records).too_long == 0
     modes = {path.name: path.stat().st_mode & 0o777 for path in (tmp_path / "out").iterdir()}
-    assert modes == {"heldout.jsonl": 0o600, "train.jsonl": 0o600}
+    assert modes == dict.fromkeys(RECORD_FILES, 0o600)
 
 
 def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
