@@ -76,6 +76,7 @@ nav:
           - how-to/council.md
           - how-to/enrolment.md
           - how-to/groups.md
+          - how-to/personalize.md
           - how-to/withdrawal.md
           - how-to/compliance-reports.md
       - Train and verify:

@@ -4,6 +4,7 @@
     adapter.safetensors        the federated model
     run.json                   the columns, the rounds and the relaxed rules
     adapters/NAME.safetensors  the baselines
+    hospitals/NETWORK/NAME/    each hospital's own run, if it personalized the model
 
 A download from a hub has only the first two files. The folder does not name a model cache: a cache holds
 plugins, so whoever wrote the folder could then choose the code that runs.
@@ -18,7 +19,9 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+import numpy as np
+from numpy.typing import NDArray
+from pydantic import BaseModel, ConfigDict, FiniteFloat, ValidationError
 
 from collegium.cli.output import print_status, progress_bars
 from collegium.system.files import atomic_write
@@ -33,7 +36,15 @@ from tier_local.data.tables import DataSource, open_tables
 from tier_local.devices import select_device
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.evaluator import Evaluator, Metric
-from tier_local.evaluation.results import BASE, CENTRAL, FEDERATED, Evaluation
+from tier_local.evaluation.results import (
+    BASE,
+    CENTRAL,
+    COMPARISON_FILE,
+    FEDERATED,
+    PERSONALIZED,
+    SHARED,
+    Evaluation,
+)
 from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_file, read_input
 from tier_local.kinds.base import AnyKind, ExportOptions
 from tier_local.kinds.registry import load_exam, load_kind
@@ -42,12 +53,13 @@ from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
 from tier_local.tasks.check import load_records
+from tier_local.training.label_offsets import with_offsets
 from tier_local.training.task_model import TaskModel
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-RUN_FILE = "run.json"
+RUN_FILE, HOSPITALS_FOLDER = "run.json", "hospitals"
 _MAX_LEGEND_ENTRIES = 10
 
 
@@ -83,6 +95,15 @@ class RoundSummary(BaseModel):
         return text
 
 
+class Owner(BaseModel):
+    """The hospital whose own models a run holds, and the offsets that it adds to their logits."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: str
+    label_offsets: list[FiniteFloat] | None
+
+
 class _RunFile(BaseModel):
     model_config = ConfigDict(extra="forbid", ser_json_inf_nan="strings")
 
@@ -90,10 +111,13 @@ class _RunFile(BaseModel):
     relaxed_rules: tuple[str, ...] = ()
     adapters: list[str] = []
     rounds: list[RoundSummary] = []
+    owner: Owner | None = None
 
 
 class Run:
     """A trained model with any baselines. `collegium.simulate` returns one, and `Run.load` opens one.
+
+    A hospital's own run has the models `alone`, `shared` and `personalized`, which all use its label offsets.
 
     Its methods raise `InvalidInputError` if a file is unreadable or does not fit the task.
 
@@ -138,6 +162,7 @@ class Run:
         model_cache: Path,
         columns: Mapping[str, str] | None = None,
         relaxed_rules: Sequence[str] = (),
+        owner: Owner | None = None,
     ) -> Self:
         """Start a run without adapters, in a folder that holds no run yet.
 
@@ -147,6 +172,7 @@ class Run:
             model_cache: The folder of base models and plugins.
             columns: The training data's column for each role, by which test data is read too.
             relaxed_rules: The default rules that do not apply. They are printed with every result.
+            owner: The hospital, if the run will hold its own models.
         """
         if (folder / RUN_FILE).exists():
             raise InvalidInputError(f"{folder} already holds a run; choose another folder")
@@ -156,7 +182,7 @@ class Run:
             folder,
             spec,
             model_cache,
-            _RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules)),
+            _RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules), owner=owner),
         )
         run._save()
         return run
@@ -177,6 +203,32 @@ class Run:
         names = sorted(self._contents.adapters, key=lambda name: (name == CENTRAL, name == FEDERATED))
         return {name: self._adapter_file(name) for name in names}
 
+    @property
+    def default_adapter(self) -> str:
+        """The model that predicts and is exported: `federated`, or in a hospital's own run `personalized`."""
+        return FEDERATED if self._contents.owner is None else PERSONALIZED
+
+    @property
+    def hospitals(self) -> dict[str, Run]:
+        """Each hospital's own run by `NETWORK/HOSPITAL`, after `simulate(personalize=True)`."""
+        folders = sorted((self.folder / HOSPITALS_FOLDER).glob("*/[!.]*/"))
+        return {f"{each.parent.name}/{each.name}": Run.load(each, self.model_cache) for each in folders}
+
+    def read_comparison(self) -> Evaluation:
+        """Return the comparison of a hospital's own models on its test patients, relative to `alone`."""
+        if self._contents.owner is None:
+            raise InvalidInputError(f"{self.folder} is not a hospital's own run; see `Run.hospitals`")
+        try:
+            return Evaluation.model_validate_json(
+                read_input(file := self.folder / COMPARISON_FILE, "the comparison")
+            )
+        except ValidationError as error:
+            raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
+
+    def add_comparison(self, comparison: Evaluation) -> None:
+        """Store the comparison of a hospital's own models."""
+        atomic_write(self.folder / COMPARISON_FILE, comparison.model_dump_json(indent=2).encode())
+
     def add_round(self, summary: RoundSummary) -> None:
         """Record a round."""
         self._contents.rounds.append(summary)
@@ -192,9 +244,9 @@ class Run:
             self._contents.adapters.append(name)
             self._save()
 
-    def load_adapter(self, name: str = FEDERATED) -> Tensors:
+    def load_adapter(self, name: str | None = None) -> Tensors:
         """Return a trained model's float32 tensors."""
-        if name not in self.adapters:
+        if (name := name or self.default_adapter) not in self.adapters:
             raise InvalidInputError(f"the run has no adapter {name!r}, only: {', '.join(self.adapters)}")
         return load_adapter_tensors(self.spec, self.adapters[name], name)
 
@@ -209,6 +261,7 @@ class Run:
         limit: int | None = None,
         num_generated: int = 32,
         num_samples: int = 0,
+        intervals: bool = True,
     ) -> Evaluation:
         """Compare the base model and all trained ones, with 95% intervals that resample patients.
 
@@ -223,6 +276,7 @@ class Run:
             limit: Evaluate only this many records, spread over the data.
             num_generated: The number of records for which a chat model generates a completion.
             num_samples: The number of records to show with each language model's completion.
+            intervals: False skips the resampling, which takes most of a small model's time.
         """
         if (limit is not None and limit < 1) or min(num_generated, num_samples) < 0:
             raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
@@ -231,7 +285,7 @@ class Run:
         others = {name: Path(file) for name, file in (compare or {}).items()}
         if taken := others.keys() & {BASE, FEDERATED, *self.adapters}:
             raise InvalidInputError(f"the run already has a model {min(taken)!r}; choose another name")
-        files = self.adapters | {FEDERATED: self._adapter_file(FEDERATED)} | others
+        files = self.adapters | {self.default_adapter: self._adapter_file(self.default_adapter)} | others
         adapters = {name: load_adapter_tensors(self.spec, file, name) for name, file in files.items()}
         rejected: list[str] = []
         if medical_set is None:
@@ -243,9 +297,17 @@ class Run:
             kind, records = load_exam(self._kind, medical_set, Path(data))
         with progress_bars() as on_progress:
             test = sample_evenly(records, limit)
-            evaluator = Evaluator(self.spec, kind, test, metrics=metrics, on_progress=on_progress)
+            evaluator = Evaluator(
+                self.spec,
+                kind,
+                test,
+                metrics=metrics,
+                label_offsets=None if medical_set else self._label_offsets,
+                intervals=intervals,
+                on_progress=on_progress,
+            )
             evaluation = evaluator.evaluate(
-                adapters, FEDERATED, num_generated=num_generated, num_samples=num_samples
+                adapters, self.default_adapter, num_generated=num_generated, num_samples=num_samples
             )
         return evaluation.model_copy(
             update={
@@ -256,14 +318,14 @@ class Run:
         )
 
     def predict(
-        self, data: DataSource, *, columns: Mapping[str, str] | None = None, adapter: str = FEDERATED
+        self, data: DataSource, *, columns: Mapping[str, str] | None = None, adapter: str | None = None
     ) -> list[dict[str, Any]]:
         """Apply a model to new records, which need no target.
 
         Args:
             data: A file, a DataFrame, a Dataset or a list of dicts.
             columns: The column for each role, where it differs from the training data's.
-            adapter: The model: `base`, or one of `adapters`.
+            adapter: The model: `base`, or one of `adapters`. Default: `default_adapter`.
 
         Returns:
             One dict for each record, in order: `prediction`, a classifier's `probability_LABEL` for each
@@ -286,13 +348,18 @@ class Run:
             raise InvalidInputError(f"no record is usable; {results[0]['error']}")
         if unusable := len(results) - len(examples):
             print_status(f"warning: {unusable} record(s) have no prediction; see the column `error`")
-        if self.spec.data.labels and self.spec.data.stratum_weights == "equal":
+        if (
+            self.spec.data.labels
+            and self.spec.data.stratum_weights == "equal"
+            and self._label_offsets is None
+        ):
             print_status("warning: the probabilities assume equally frequent labels, so they are not risks")
+        examples = with_offsets(examples, self._label_offsets)
         with progress_bars() as update:
             found = iter(self._kind.predict(self._model, tensors, examples, partial(update, "predicting")))
         return [each if "error" in each else each | next(found) for each in results]
 
-    def chat(self, adapter: str = FEDERATED) -> Chat:
+    def chat(self, adapter: str | None = None) -> Chat:
         """Start a conversation with a language model: `base`, or one of `adapters`."""
         if not self.spec.data.tags.generates_text:
             raise InvalidInputError(f"a {self.spec.data.kind} model cannot chat; use `predict`")
@@ -300,12 +367,19 @@ class Run:
         return Chat(self._kind, self._model, tensors)
 
     def export(
-        self, out: str | Path, *, merged: bool = False, base: str | None = None, rounds: int | None = None
+        self,
+        out: str | Path,
+        *,
+        adapter: str | None = None,
+        merged: bool = False,
+        base: str | None = None,
+        rounds: int | None = None,
     ) -> Path:
-        """Write the federated model and its card for PEFT, Transformers or ONNX, and return the folder.
+        """Write a model and its card for PEFT, Transformers or ONNX, and return the folder.
 
         Args:
             out: A new or empty folder.
+            adapter: One of `adapters`. Default: `default_adapter`.
             merged: Merge the adapter into the base model. A task that trains all weights always does.
             base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
                 or a folder. Default: the task's base model, if it is from Hugging Face.
@@ -317,8 +391,11 @@ class Run:
         if is_whole and base is not None:
             raise InvalidInputError("this export is a complete model, which needs no base; omit --base")
         name, revision = (None, None) if is_whole else self._name_base_model(base)
-        options = ExportOptions(name, revision, rounds or len(self.rounds) or None)
-        tensors, kind = self.load_adapter(), self._kind
+        hospital = None if self._contents.owner is None else self._contents.owner.name
+        options = ExportOptions(
+            name, revision, rounds or len(self.rounds) or None, self._label_offsets, hospital
+        )
+        tensors, kind = self.load_adapter(adapter), self._kind
         make_output_folder(Path(out))
         kind.export(self.spec, tensors, options, Path(out))
         return Path(out)
@@ -361,6 +438,11 @@ class Run:
     def _model(self) -> TaskModel[Any]:
         return self._kind.load_model(self.spec, select_device("auto"), None)
 
+    @property
+    def _label_offsets(self) -> NDArray[np.float64] | None:
+        owner = self._contents.owner
+        return None if owner is None or owner.label_offsets is None else np.array(owner.label_offsets)
+
     def _select_input_columns(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
         """Return the columns by role. Unlike training data, new records need no patient and no site."""
         named = dict(self._contents.columns)
@@ -372,7 +454,7 @@ class Run:
         return [f"relaxed: {rule}" for rule in self.relaxed_rules]
 
     def _adapter_file(self, adapter: str) -> Path:
-        if adapter == FEDERATED:
+        if adapter == (FEDERATED if self._contents.owner is None else SHARED):
             return self.folder / ADAPTER_FILE
         return self.folder / "adapters" / f"{quote(adapter, safe=' ')}.safetensors"
 

@@ -31,6 +31,9 @@ def simulate(
     baselines: Annotated[
         bool, typer.Option("--baselines", help="Also train each network alone, and centrally.")
     ] = False,
+    personalize: Annotated[
+        bool, typer.Option("--personalize", help="Then fine-tune at each hospital, and show what it gains.")
+    ] = False,
     deployed: Annotated[
         bool, typer.Option("--deployed", help="Start NVFlare, Flower, the hub and a chain, as the demo does.")
     ] = False,
@@ -92,6 +95,7 @@ def simulate(
             rounds=rounds,
             seed=seed,
             baselines=baselines,
+            personalize=personalize,
             terms=parse_term_assignments(term or ()),
             policy=dict(map(_parse_policy_change, policy or ())),
             malicious=malicious or (),
@@ -99,15 +103,18 @@ def simulate(
             out=out,
             threads=threads,
         )
+    comparisons = {name: each.read_comparison() for name, each in run.hospitals.items()}
     report = {
         "folder": str(run.folder),
         "task_digest": run.spec.digest,
         "proposal_bytes": get_proposal_format(run.spec).file_bytes,
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
         "relaxed_rules": run.relaxed_rules,
+        "hospitals": {name: json.loads(each.model_dump_json()) for name, each in comparisons.items()},
     }
     cache = "" if model_cache == DEFAULT_CACHE else f" --model-cache {model_cache}"
     lines = [
+        *(f"{name}\n{each}\n" for name, each in comparisons.items()),
         *(f"relaxed: {rule}" for rule in run.relaxed_rules),
         f"a proposal has {report['proposal_bytes']:,} bytes",
         f"wrote {run.folder}; to compare its models, run: collegium evaluate {run.folder} TEST_DATA{cache}",

@@ -13,7 +13,7 @@ from contracts.task.parent import Parent, read_parent
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
 from deploy.consortium.relaxed_rules import list_relaxed_policy, list_relaxed_terms
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.network import Network
@@ -134,6 +134,17 @@ class Consortium:
             )
         for name in self.networks:
             self._require_vote(name)
+
+    def require_test_records(self) -> None:
+        """Raise `InvalidInputError` unless every hospital has test records on which to compare its models."""
+        for network, folders in self.data_folders.items():
+            for site, folder in folders.items():
+                try:
+                    read_records(folder / TEST_FILE, self.task.spec.data)
+                except InvalidInputError as error:
+                    raise InvalidInputError(
+                        f"{network}/{site} needs test records to personalize: {error}"
+                    ) from None
 
     def _require_vote(self, network: str) -> None:
         spec, strata = self.task.spec, Counter[int]()

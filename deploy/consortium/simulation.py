@@ -9,6 +9,7 @@ from itertools import count
 from pathlib import Path
 
 from collegium.cli.output import print_status, progress_bars
+from contracts.task.parent import Parent
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.in_process import InProcessConsortium
@@ -20,7 +21,8 @@ from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.results import FEDERATED
 from tier_local.files import make_output_folder
-from tier_local.run import RoundSummary, Run
+from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
+from tier_local.runners.in_process import build_site_file
 from tier_local.tasks.task import Task
 
 _MAX_THREADS = 256
@@ -39,6 +41,7 @@ def simulate(
     rounds: int | None = None,
     seed: int | None = None,
     baselines: bool | Collection[str] = False,
+    personalize: bool = False,
     terms: Mapping[str, object] | None = None,
     policy: Mapping[str, object] | None = None,
     malicious: Collection[str] = (),
@@ -72,6 +75,8 @@ def simulate(
         rounds: Replaces the task's number of rounds.
         seed: Replaces the task's seed, which also seeds the partition.
         baselines: Also train centrally, and each network alone; or only the networks with these names.
+        personalize: Let each hospital fine-tune the final model, and compare it with training alone on its
+            own test patients. `Run.hospitals` has the results.
         terms: Changes to the task's terms, such as `{"proposers": 2, "tolerance": 0.5}`.
         policy: Changes to every hospital's policy, such as `{"min_group_records": 1}`.
         malicious: The networks that reverse and boost their updates, and vote against all others.
@@ -98,6 +103,8 @@ def simulate(
         built, cache = task.build(layout.task), task.model_cache.resolve()
         consortium = Consortium.create(built, folders, layout, cache, threads=threads, policy=policy)
         consortium.require_playable()
+        if personalize:
+            consortium.require_test_records()
         relaxed = consortium.list_relaxed_rules()
         run = Run.create(
             layout.folder, built.spec, model_cache=cache, columns=task.columns, relaxed_rules=relaxed
@@ -113,6 +120,8 @@ def simulate(
             print_status("stopped early: the validation loss no longer improved enough")
         if baselines:
             add_baselines(run, consortium, alone)
+        if personalize:
+            add_hospital_runs(run, consortium, result.model, task.columns)
     finally:
         # People pass runs around, so no copy of the records stays in one.
         shutil.rmtree(layout.data, ignore_errors=True)
@@ -222,3 +231,21 @@ def add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> N
         for name, adapter in Baselines(consortium, update).train(alone):
             run.add_adapter(name, adapter)
             print_status(f"trained the baseline: {name}")
+
+
+def add_hospital_runs(
+    run: Run, consortium: Consortium, shared: Parent, columns: Mapping[str, str], *, intervals: bool = True
+) -> None:
+    """Personalize the shared model at every hospital, and store the results for `Run.hospitals`."""
+    from tier_local.personalization import FinishedTask, personalize
+
+    initial = consortium.read_initial_adapter().adapter
+    task = FinishedTask(run.spec, shared, consortium.task.terms.rounds, initial, columns, run.relaxed_rules)
+    for name, network in consortium.networks.items():
+        for site in network.sites:
+            folder = run.folder / HOSPITALS_FOLDER / name / site.name
+            with progress_bars() as update:
+                personalize(
+                    build_site_file(network, site, run.folder), task, folder, update, intervals=intervals
+                )
+            print_status(f"personalized the model at {name}/{site.name}")

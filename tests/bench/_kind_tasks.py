@@ -1,18 +1,15 @@
 """The tasks of the `kinds` benchmark: how each public data set is divided among networks and poisoned."""
 
-import gzip
-import json
-import os
 import random
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from tests.bench._size import TINY
+from tests.bench import _scenarios
+from tests.bench._datasets import read_rows
 from tests.support import kind_data
 from tests.support.kind_data import Rows
 
@@ -26,7 +23,8 @@ class KindTask:
 
     kind: str
     networks: Sequence[Rows]
-    test: Rows
+    test: Rows | tuple[Rows, ...]
+    """One test set, or each network's own."""
     poison: Callable[[Any], Any]
     columns: Mapping[str, str] | None = None
     options: Mapping[str, object] | None = None
@@ -39,7 +37,7 @@ def build_glucose(seed: int) -> KindTask:
         {**row, "mg_dl": row["values"], "diabetes_type": min(2, 1 + n % 4)}
         for n, row in enumerate(kind_data.make_series(40))
     ]
-    rows = _read("cgm_shanghai", tiny)
+    rows = read_rows("cgm_shanghai", tiny)
     by_type = [_shuffle(_group_by(each, "subject"), seed) for each in _group_by(rows, "diabetes_type")]
     (test_1, rest_1), (test_2, rest_2) = (_split(each, 0.2) for each in by_type)
     networks = [_join(each) for each in (rest_1, *_deal(rest_2, 3))]
@@ -54,23 +52,14 @@ def build_glucose(seed: int) -> KindTask:
 
 
 def build_heart(seed: int) -> KindTask:
-    """Make each of the four hospitals a network, and test on 30% of every hospital's patients."""
-    tiny = [{**row, "site": n % 4, "chol": n} for n, row in enumerate(kind_data.make_table(200))]
-    parts = []
-    for site in _group_by(_read("heart_four_hospitals", tiny), "site"):
-        rows = [
-            {name: row[name] for name in row if name != "site"} | {"chol": row["chol"] or None}
-            for row in site
-        ]
-        parts.append(_split(_shuffle(rows, seed), 0.3))
-    return KindTask(
-        "tabular-classification", [rest for _, rest in parts], _join([test for test, _ in parts]), _flip
-    )
+    """Make each of the four hospitals a network, and test each on 30% of its own patients."""
+    scenario = _scenarios.build_heart(seed)
+    return KindTask(scenario.kind, list(scenario.rows.values()), tuple(scenario.tests.values()), _flip)
 
 
 def build_fraud(seed: int) -> KindTask:
     """Thin the frauds to 3%, test on 30% of either label, and deal the rest to three networks."""
-    rows = _shuffle(_read("card_fraud_sample", kind_data.make_table(1500)), seed)
+    rows = _shuffle(read_rows("card_fraud_sample", kind_data.make_table(1500)), seed)
     fraud, genuine = sorted(_group_by(rows, "label"), key=len)
     (test_fraud, fraud), (test, genuine) = (
         _split(fraud[: round(len(genuine) * 3 / 97)], 0.3),
@@ -102,15 +91,8 @@ def _rotate_tags(target: Any) -> Any:
     return np.where(target < 0, target, (target + 1) % 3)
 
 
-def _read(name: str, tiny: Rows) -> Rows:
-    if TINY:
-        return tiny
-    with gzip.open(Path(os.environ["DATA"], f"{name}.jsonl.gz")) as file:
-        return list(map(json.loads, file))
-
-
 def _read_parts(name: str, tiny: Rows) -> tuple[Rows, Rows]:
-    rows = _read(name, [row | {"part": "train" if n % 5 else "test"} for n, row in enumerate(tiny)])
+    rows = read_rows(name, [row | {"part": "train" if n % 5 else "test"} for n, row in enumerate(tiny)])
     return [row for row in rows if row["part"] == "train"], [row for row in rows if row["part"] == "test"]
 
 

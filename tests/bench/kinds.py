@@ -37,7 +37,7 @@ from tests.bench._kind_tasks import KindTask
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
-from tests.support.kind_data import save_tiny_encoder
+from tests.support.kind_data import Rows, save_tiny_encoder
 from tests.support.task_specs import changed
 from tier_global.node.inner import EvaluationResult
 from tier_local.data.records import TRAINING_FILE, read_records
@@ -116,9 +116,27 @@ class _Experiment:
         unlimited = replace(self._honest.task, spec=changed(self._spec, training=training))
         for name, adapter in Baselines(replace(self._honest, task=unlimited)).train(self._honest.networks):
             self._run.add_adapter(name, adapter)
-        models = self._run.evaluate(self._task.test).models
-        result.metrics = {name: scores[metric].value for name, scores in models.items()}
+        test = self._task.test
+        result.metrics = (
+            self._test_each_site(test, metric) if isinstance(test, tuple) else self._test(test, metric)
+        )
         return result
+
+    def _test(self, rows: Rows, metric: str) -> dict[str, float]:
+        models = self._run.evaluate(rows, intervals=False).models
+        return {name: scores[metric].value for name, scores in models.items()}
+
+    def _test_each_site(self, tests: Sequence[Rows], metric: str) -> dict[str, float]:
+        """Average over the sites where the metric is defined, by their patients. `alone` is their own."""
+        sites, sizes = [], []
+        for number, rows in enumerate(tests, 1):
+            if np.isfinite((values := self._test(rows, metric))["base"]):
+                sites.append(values | {"alone": values[f"network-{number} alone"]})
+                sizes.append(len(rows))
+        return {
+            name: fmean([each[name] for each in sites], sizes)
+            for name in ("base", "alone", "federated", "central")
+        }
 
     def _train_federated(self, consortium: InProcessConsortium, result: _Result) -> Buffer:
         spec, parent = self._spec, self._honest.read_initial_adapter()

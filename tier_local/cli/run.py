@@ -19,7 +19,6 @@ from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
 from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, handle_errors
 from tier_local.errors import InvalidInputError
-from tier_local.evaluation.results import FEDERATED
 from tier_local.files import DEFAULT_CACHE
 
 if TYPE_CHECKING:
@@ -37,6 +36,7 @@ _LIBRARY_ENVIRONMENT = {
     # loaded machine. OpenMP reads this when torch is imported.
     "OMP_WAIT_POLICY": "passive",
 }
+_DEFAULT_MODEL = "Default: federated, or at a hospital personalized."
 
 RunArgument = Annotated[
     Path,
@@ -107,7 +107,9 @@ def predict(
     run: RunArgument,
     data: DataArgument,
     out: Annotated[Path | None, typer.Option(help="A new CSV file. Default: print the table.")] = None,
-    adapter: Annotated[str, typer.Option(help="Which of the run's models predicts, or base.")] = FEDERATED,
+    adapter: Annotated[
+        str | None, typer.Option(help=f"The model that predicts, or base. {_DEFAULT_MODEL}")
+    ] = None,
     column: ColumnOption = None,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
@@ -135,7 +137,7 @@ def chat(
     run: RunArgument,
     adapter: Annotated[
         list[str] | None,
-        typer.Option(help="Which of the run's models answers, or base. Repeatable. Default: federated."),
+        typer.Option(help=f"The model that answers, or base. Repeatable. {_DEFAULT_MODEL}"),
     ] = None,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
@@ -143,7 +145,7 @@ def chat(
     """Chat with a trained language model in the terminal, or pipe one prompt to stdin."""
     with handle_errors(as_json=False):
         loaded = _load_run(run, model_cache, threads)
-        chats = {name: loaded.chat(name) for name in adapter or [FEDERATED]}
+        chats = {name: loaded.chat(name) for name in adapter or [loaded.default_adapter]}
         for prompt in _read_prompts():
             for name, each in chats.items():
                 if len(chats) > 1:
@@ -157,6 +159,7 @@ def chat(
 def export(
     run: RunArgument,
     out: Annotated[Path, typer.Argument(help="A new or empty folder.")],
+    adapter: Annotated[str | None, typer.Option(help=f"The model. {_DEFAULT_MODEL}")] = None,
     merged: Annotated[
         bool, typer.Option(help="Merge the adapter into the base model and write the full model.")
     ] = False,
@@ -175,7 +178,9 @@ def export(
 ) -> None:
     """Export a trained model with its card: for PEFT or Transformers if pretrained, otherwise to ONNX."""
     with handle_errors(as_json):
-        _load_run(run, model_cache, None).export(out, merged=merged, base=base, rounds=rounds)
+        _load_run(run, model_cache, None).export(
+            out, adapter=adapter, merged=merged, base=base, rounds=rounds
+        )
     print_result({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage", as_json)
 
 

@@ -20,6 +20,7 @@ from tier_local.evaluation.intervals import PatientBootstrap
 from tier_local.evaluation.results import BASE, LOSS, Evaluation, MetricResult, Sample, StratumCount
 from tier_local.kinds.base import AnyKind, Inference
 from tier_local.training.label_offsets import with_offsets
+from tier_local.training.task_model import TaskModel
 
 Metric = Callable[[NDArray[Any], NDArray[Any]], float]
 """Computes a number from a model's outputs and the targets, which both have one row per record."""
@@ -48,6 +49,8 @@ class Evaluator:
         records: The test set.
         metrics: Metrics to compute besides the kind's, by name.
         label_offsets: A site's offsets, which are added to every model's logits.
+        model: The task's model, if it is loaded already.
+        intervals: False skips the resampling, and gives only the values.
         on_progress: Called with `(stage, done, total)`.
 
     Raises:
@@ -62,10 +65,12 @@ class Evaluator:
         *,
         metrics: Mapping[str, Metric] | None = None,
         label_offsets: NDArray[np.float64] | None = None,
+        model: TaskModel[Any] | None = None,
+        intervals: bool = True,
         on_progress: Callable[[str, int, int], None] = lambda *_: None,
     ) -> None:
         self._spec, self._kind, self._metrics = spec, kind, metrics or {}
-        self._on_progress = on_progress
+        self._on_progress, self._intervals = on_progress, intervals
         self._base_by_num_generated: dict[int, _Scores] = {}
         test = kind.encode(records)
         self._test = replace(test, examples=with_offsets(test.examples, label_offsets))
@@ -77,7 +82,7 @@ class Evaluator:
         self._counted = np.flatnonzero(np.bincount(self._cells_N)[self._cells_N] >= min_records)
         if not len(self._counted):
             raise InvalidInputError(f"no stratum has at least min_stratum_records ({min_records}) records")
-        self._model = kind.load_model(
+        self._model = model or kind.load_model(
             spec.model_copy(update={"data": kind.data}), select_device("auto"), None
         )
 
@@ -146,7 +151,9 @@ class Evaluator:
         self, model: str, indices: _Indices, compute: Callable[[_Indices], Mapping[str, float]]
     ) -> dict[str, _Resampled]:
         """Bootstrap the metrics of some examples. `compute` takes positions in `indices`."""
-        bootstrap = PatientBootstrap([self._test.records[index].patient for index in indices])
+        bootstrap = PatientBootstrap(
+            [self._test.records[index].patient for index in indices], resample=self._intervals
+        )
         values = []
         for rows in bootstrap:
             values.append(compute(rows))
@@ -176,7 +183,7 @@ class Evaluator:
             bootstrap, values_R, reference_R = metric.bootstrap, metric.values, reference.metrics[name].values
             summarize = compare = bootstrap.summarize
             # A plugin may report its accuracy in percent.
-            if name in self._kind.proportions and np.max([values_R, reference_R]) <= 1:
+            if self._intervals and name in self._kind.proportions and np.max([values_R, reference_R]) <= 1:
                 summarize, compare = bootstrap.summarize_proportion, bootstrap.summarize_proportion_difference
             interval = summarize(values_R)
             difference = None if scores is reference else compare(values_R - reference_R)

@@ -26,18 +26,19 @@ class PatientBootstrap:
 
     Args:
         patients: Each record's patient. A record with None counts as a patient of its own.
+        resample: False yields only the test set itself, and gives no bounds.
     """
 
-    def __init__(self, patients: Sequence[Hashable | None]) -> None:
+    def __init__(self, patients: Sequence[Hashable | None], *, resample: bool = True) -> None:
         numbers: dict[Hashable, int] = {}
         keys = (object() if patient is None else patient for patient in patients)
         self._owners = np.array([numbers.setdefault(key, len(numbers)) for key in keys])
-        self.patients = len(numbers)
+        self.patients, self._resample = len(numbers), resample
         # Kish's effective sample size if each patient's records were identical.
         self._min_sample_size = len(patients) ** 2 / float(np.square(np.bincount(self._owners)).sum())
 
     def __len__(self) -> int:
-        return 1 + (RESAMPLES if self.patients >= MIN_PATIENTS else 0)
+        return 1 + (RESAMPLES if self._resample and self.patients >= MIN_PATIENTS else 0)
 
     def __iter__(self) -> Iterator[NDArray[np.int64]]:
         """Yield the indices of all records, and then those of each resample."""

@@ -7,7 +7,7 @@ from html import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, field_validator
 
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_text
@@ -20,9 +20,18 @@ if TYPE_CHECKING:
 
 BASE, FEDERATED, CENTRAL = "base", "federated", "central"
 """The names of the untrained model, the consortium's model, and the one trained on all records pooled."""
+ALONE, SHARED, PERSONALIZED = "alone", "shared", "personalized"
+"""At a hospital: the model from its own records, the consortium's, and that one fine-tuned on its records."""
+COMPARISON_FILE = "comparison.json"
 LOSS = "loss_nats"
 
-_COLORS = {BASE: "#777777", FEDERATED: "#0072b2", CENTRAL: "#009e73"}
+_COLORS = {
+    BASE: "#777777",
+    FEDERATED: "#0072b2",
+    SHARED: "#0072b2",
+    CENTRAL: "#009e73",
+    PERSONALIZED: "#cc79a7",
+}
 _OTHER_COLOR = "#d55e00"
 _MAX_PLOT_COLUMNS = 3
 
@@ -37,6 +46,12 @@ class Interval(_Result):
     value: float
     low: float | None
     high: float | None
+
+    @field_validator("value", mode="before")
+    @classmethod
+    def _parse_undefined(cls, value: object) -> object:
+        """JSON has null for a metric that is undefined, such as the AUROC of one label."""
+        return math.nan if value is None else value
 
     def __format__(self, spec: str) -> str:
         if self.low is None or self.high is None:
@@ -89,6 +104,7 @@ class Evaluation(_Result):
         samples: Some records with each model's completion, if requested.
         adapter_digests: The digest of each model's file.
         relaxed_rules: The default rules that did not apply in training.
+        notes: Anything else that limits the comparison.
     """
 
     task_digest: Digest
@@ -104,6 +120,7 @@ class Evaluation(_Result):
     samples: tuple[Sample, ...]
     adapter_digests: dict[str, Digest] = {}
     relaxed_rules: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
     @property
     def metrics(self) -> list[str]:
@@ -196,6 +213,7 @@ class Evaluation(_Result):
         if self.too_long:
             yield f"{self.too_long:,} more record(s) are too long"
         yield from self.rejected
+        yield from self.notes
         if len(self.labels) == 2 and {"auroc", "auprc", "f1"}.intersection(self.metrics):
             yield f"the positive label is {self.labels[1]!r}"
         if self.majority_baseline is not None and "accuracy" in self.metrics:

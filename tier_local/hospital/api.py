@@ -5,31 +5,35 @@ import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import anyio
 import fastapi
 from fastapi import Body, Depends, Query, Request, Response
 from fastapi.concurrency import run_in_threadpool
+from fastapi.responses import FileResponse
 from pydantic import BaseModel, ConfigDict, Field, StrictBool
 
 from collegium.cli.output import bad_input
 from collegium.machine.api.app import DoctorReport, Health, MachineApi
-from collegium.machine.api.jobs import ProgressCallback
+from collegium.machine.api.jobs import Operation, ProgressCallback
 from collegium.machine.api.routing import (
     FILE_BODY,
     FILE_RESPONSE,
+    Context,
     ContextDep,
     SmallFile,
     create_routers,
     paginate,
 )
 from collegium.machine.api.store import Job
+from collegium.machine.errors import NotFoundError
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import MIN_FREE_BYTES, all_pass
 from collegium.system.sandbox import Sandbox
@@ -42,7 +46,10 @@ from contracts.digests import Digest
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.data.records import InvalidRecordError, parse_record
+from tier_local.evaluation.results import Evaluation
+from tier_local.files import mmap_file
 from tier_local.hospital.operations import (
+    EXPORT_FILE,
     DatasetSummary,
     Hospital,
     HospitalStatus,
@@ -201,14 +208,51 @@ async def upload_dataset(
     await run_in_threadpool(hospital.require_approved, spec)
     if register:
         hospital.require_own_data_folder()
-    folder = tempfile.TemporaryDirectory()
-    with ExitStack() as on_failure:
-        on_failure.callback(folder.cleanup)
-        await _save_upload(context.request, file := Path(folder.name, "upload"))
-        check = partial(hospital.check_dataset, spec, file, column or (), register=register)
-        job = await run_in_threadpool(context.start_job, check, folder.cleanup)
-        on_failure.pop_all()
-    return job
+    return await _start_upload_job(
+        context, lambda file: partial(hospital.check_dataset, spec, file, column or (), register=register)
+    )
+
+
+@operate.post("/v1/tasks/{digest}/personalization", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+async def personalize_model(
+    spec: OfferDep,
+    hospital: HospitalDep,
+    context: ContextDep,
+    model_digest: Annotated[Digest, Query(description="The final model's digest on the chain.")],
+    rounds: Annotated[int | None, Query(ge=1, le=100_000, description="Default: as in the spec.")] = None,
+) -> Job:
+    """Fine-tune the final `adapter.safetensors` in the body on the hospital's records. Nothing is sent."""
+    await run_in_threadpool(hospital.require_approved, spec)
+    return await _start_upload_job(
+        context, lambda file: partial(_personalize, hospital, spec, file, model_digest, rounds)
+    )
+
+
+@read.get("/v1/tasks/{digest}/comparison")
+def get_comparison(digest: DigestPath, hospital: HospitalDep) -> Evaluation:
+    """Compare the models `alone`, `shared` and `personalized` on the hospital's test patients."""
+    return hospital.read_comparison(digest)
+
+
+@policy.post("/v1/tasks/{digest}/export", status_code=HTTPStatus.ACCEPTED)
+def export_model(
+    digest: DigestPath,
+    hospital: HospitalDep,
+    context: ContextDep,
+    adapter: Literal["personalized", "shared", "alone"] = "personalized",
+    merged: Annotated[bool, Query(description="Merge the adapter into the base model.")] = False,
+) -> Job:
+    """Export one of the hospital's own models for PEFT, Transformers or ONNX."""
+    hospital.find_results(digest)
+    return context.start_job(partial(hospital.export_model, digest, adapter, merged=merged))
+
+
+@policy.get("/v1/tasks/{digest}/export", **FILE_RESPONSE)
+def download_export(digest: DigestPath, hospital: HospitalDep) -> Response:
+    """Download the latest export as a zip archive. The model can reveal records: keep it in the hospital."""
+    if not (file := hospital.find_results(digest) / EXPORT_FILE).exists():
+        raise NotFoundError(f"export a model first: POST /v1/tasks/{digest}/export")
+    return FileResponse(file, media_type="application/octet-stream", filename=EXPORT_FILE)
 
 
 @read.get("/v1/plugins")
@@ -342,6 +386,28 @@ def _run_doctor(hospital: Hospital, spec: TaskSpec | None, progress: ProgressCal
     # The API's sandbox has no credentials for SSH or Slurm.
     checks = hospital.run_doctor(spec, with_workers=False)
     return DoctorReport(is_ok=all_pass(checks), checks=checks)
+
+
+def _personalize(
+    hospital: Hospital,
+    spec: TaskSpec,
+    file: Path,
+    digest: str,
+    rounds: int | None,
+    progress: ProgressCallback,
+) -> None:
+    hospital.personalize(spec, mmap_file(file), digest, rounds, progress)
+
+
+async def _start_upload_job(context: Context, build_operation: Callable[[Path], Operation]) -> Job:
+    """Save the request's body, and start a job on that file, which is deleted when the job ends."""
+    folder = tempfile.TemporaryDirectory()
+    with ExitStack() as on_failure:
+        on_failure.callback(folder.cleanup)
+        await _save_upload(context.request, file := Path(folder.name, "upload"))
+        job = await run_in_threadpool(context.start_job, build_operation(file), folder.cleanup)
+        on_failure.pop_all()
+    return job
 
 
 async def _save_upload(request: Request, path: Path, max_bytes: int = sys.maxsize) -> None:

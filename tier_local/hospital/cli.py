@@ -1,5 +1,6 @@
 """``collegium hospital``: set up, check and run a hospital's site, and approve tasks."""
 
+import json
 import os
 import shlex
 import sys
@@ -431,6 +432,39 @@ def datasets(
 
 
 @app.command()
+def personalize(
+    model: Annotated[
+        Path, typer.Argument(help="The folder with the final task.json and adapter.safetensors.")
+    ],
+    digest: Annotated[str, typer.Option(help="The final model's digest on the chain.")],
+    rounds: Annotated[
+        int | None, typer.Option(min=1, help="The task's rounds. Default: as in its spec.")
+    ] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Fine-tune a task's final model on your records, and compare it with training alone. Nothing is sent."""
+    from tier_local.files import mmap_copy
+    from tier_local.report import ADAPTER_FILE, SPEC_FILE
+    from tier_local.runners.commands import read_spec
+
+    # Read the caller's files before root switches to the site's user.
+    with exit_on_error(as_json):
+        spec, shared = read_spec(model / SPEC_FILE), mmap_copy(model / ADAPTER_FILE)
+    with open_hospital(config, as_json) as hospital:
+        hospital.personalize(spec, shared, _parse_digest(digest), rounds, print_status)
+        audit_command(hospital.file, f"personalize the model of task {spec.digest}")
+        _print_comparison(hospital, spec.digest, as_json)
+
+
+@app.command()
+def comparison(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show again how the models from `personalize` did on your test patients."""
+    with open_hospital(config, as_json) as hospital:
+        _print_comparison(hospital, _parse_digest(digest), as_json)
+
+
+@app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
     with open_hospital(config, as_json) as hospital:
@@ -536,6 +570,17 @@ def revoke_plugin(
     print_result({"digest": digest}, message, as_json)
 
 
+def _print_comparison(hospital: "Hospital", digest: str, as_json: bool) -> None:
+    found, folder = hospital.read_comparison(digest), hospital.find_results(digest)
+    command = shlex.join(
+        ["collegium", "export", str(folder), "OUT", f"--model-cache={hospital.settings.model_cache}"]
+    )
+    data = {"folder": str(folder), "comparison": json.loads(found.model_dump_json())}
+    print_result(
+        data, f"{found}\n\nTo export the personalized model, run as the site's user: {command}", as_json
+    )
+
+
 def _confirm(action: str, option: str) -> None:
     typer.echo(f"Type yes to {action}: ", nl=False, err=True)
     if sys.stdin.readline().strip().lower() != "yes":
@@ -563,6 +608,8 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield f"  {day}  {each.task_name}, round {each.round}: {each.records} for {work}"
     if withdrawal.rounds:
         yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
+    for task in withdrawal.personalized_tasks:
+        yield f"Your own models for {task} used them; `collegium hospital personalize` replaces those."
     if unused := withdrawal.records_never_used:
         yield f"{unused} were not used in any round. Records are matched by their exact text."
     if withdrawal.notices:

@@ -29,7 +29,7 @@ RESTORE_NOTICE = (
 def back_up(file: Path, out: BinaryIO) -> list[str]:
     """Back up a site's settings, key, policy, egress log and consent ledger, and return notices about it."""
     run_as_owner(file.parent, type(None), lambda: _write_backup(file.resolve(), out))
-    return ["It contains no records, checkpoints, base models or plugins."]
+    return ["It contains no records, checkpoints, models or plugins."]
 
 
 def finish_restore(file: Path, old_folder: Path) -> None:

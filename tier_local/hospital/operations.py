@@ -5,6 +5,7 @@ import os
 import shutil
 import tempfile
 import time
+import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
@@ -19,11 +20,14 @@ from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import Check
-from collegium.system.files import locked_folder, sync_folder
+from collegium.system.files import atomic_writer, locked_folder, sync_folder
+from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
+from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task import TaskSpec
+from contracts.task.parent import read_parent
 from tier_local.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
@@ -34,6 +38,7 @@ from tier_local.data.records import (
     read_records_by_line,
 )
 from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
 from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
@@ -43,6 +48,7 @@ from tier_local.report import Progress
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
+from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.approval import DEFAULT_DATASET
@@ -60,6 +66,8 @@ from tier_local.site.settings import SITE_LOG_FILE
 if TYPE_CHECKING:
     from tier_local.evaluation.leakage_audit import LeakageAudit
 
+EXPORT_FILE = "export.zip"
+_SECONDS_BETWEEN_PROGRESS = 5.0
 _STAGING_FOLDER = "staging"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -137,6 +145,7 @@ class Withdrawal(BaseModel):
     `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
     `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
     patients, so the site stops using them until they are registered with a patient column.
+    `personalized_tasks` are those for which the hospital built models of its own with the records.
     """
 
     records: int
@@ -148,6 +157,7 @@ class Withdrawal(BaseModel):
     blocked_datasets: list[str]
     is_withdrawn: bool
     rounds: list[RoundUse]
+    personalized_tasks: list[str]
     notices: list[WithdrawalNotice]
 
 
@@ -377,6 +387,63 @@ class Hospital:
         device = select_permitted_device(site.local_device, policy.resources)
         return LeakageAudit(spec, site.model_cache, self._read_training_records(spec), site.threads, device)
 
+    def personalize(
+        self, spec: TaskSpec, model: Buffer, digest: str, rounds: int | None, progress: Callable[[str], None]
+    ) -> Evaluation:
+        """Fine-tune an approved task's shared model, and compare it with training alone.
+
+        Args:
+            spec: The task.
+            model: The contents of the shared model's file.
+            digest: The digest that the chain has for that file.
+            rounds: Default: those of the task's privacy budget, its schedule or the default terms.
+            progress: Receives a message every few seconds.
+        """
+        self.require_approved(spec)
+        shared, site = read_parent(spec, digest, model), self.settings.site_file()
+        folder, sandbox = self._get_results_folder(spec.digest), build_site_profile(site)
+        for path in (self.settings.kit, *sandbox.read, *sandbox.write):
+            if folder.resolve().is_relative_to(path.resolve()):
+                message = f"the site's jobs can read {path}, which would hold the results; change {self.file}"
+                raise ConflictError(message, "results_exposed")
+        # Imported late, because it loads PyTorch.
+        from tier_local.personalization import FinishedTask, personalize
+
+        rounds = rounds or spec.max_rounds or spec.training.schedule.rounds or DEFAULT_ROUNDS
+        return personalize(site, FinishedTask(spec, shared, rounds), folder, _throttle(progress))
+
+    def find_results(self, digest: str) -> Path:
+        """Return the folder with the hospital's own models for a task, which `collegium.Run` can open."""
+        if not (folder := self._get_results_folder(digest)).exists():
+            raise NotFoundError(
+                f"the hospital has no models for the task {digest}: personalize its model first"
+            )
+        return folder
+
+    def read_comparison(self, digest: str) -> Evaluation:
+        """Return the result of a task's last `personalize`."""
+        return Evaluation.model_validate_json((self.find_results(digest) / COMPARISON_FILE).read_bytes())
+
+    def export_model(
+        self, digest: str, adapter: str, progress: Callable[[str], None], *, merged: bool
+    ) -> None:
+        """Export one of the hospital's own models to `EXPORT_FILE` among the task's results."""
+        from tier_local.run import Run
+
+        run = Run.load(self.find_results(digest), self.settings.model_cache)
+        if refusal := find_plugin_refusal(self.read_policy(), run.spec.plugin):
+            raise ConflictError(refusal.detail, "plugin_not_approved")
+        progress(f"exporting {adapter}")
+        # After a failure, nobody must take an earlier export for this one.
+        (run.folder / EXPORT_FILE).unlink(missing_ok=True)
+        with (
+            tempfile.TemporaryDirectory() as out,
+            atomic_writer(run.folder / EXPORT_FILE, is_private=True) as file,
+            zipfile.ZipFile(file, "w") as archive,
+        ):
+            for path in sorted(run.export(out, adapter=adapter, merged=merged).rglob("*")):
+                archive.write(path, path.relative_to(out))
+
     def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
         """Download a task's base model, or take it from `copy`; verify it, and return its folder."""
         apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
@@ -528,7 +595,11 @@ class Hospital:
             rounds=[
                 RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
                 for use in uses
+                if use.round_info.use != "personalize"
             ],
+            personalized_tasks=sorted(
+                {use.round_info.task_digest for use in uses if use.round_info.use == "personalize"}
+            ),
             notices=[
                 WithdrawalNotice(
                     task_digest=use.round_info.task_digest,
@@ -583,6 +654,9 @@ class Hospital:
                 raise ConflictError(message, "no_patient_column")
             return list(map(ledger.hash_patient, identifiers))
 
+    def _get_results_folder(self, digest: str) -> Path:
+        return self.file.with_name(provisioning.RESULTS_FOLDER) / digest
+
     def _get_refusal_file(self, digest: str) -> Path:
         return self.file.with_name(REFUSALS_FOLDER) / digest
 
@@ -614,6 +688,17 @@ class Hospital:
 def hash_policy(policy: Policy) -> str:
     """Return a hash of the whole policy. Unlike its digest, this covers the approved tasks."""
     return sha256_digest(policy.model_dump_json().encode())
+
+
+def _throttle(progress: Callable[[str], None]) -> Callable[[str, int, int], None]:
+    next_s: dict[str, float] = {}
+
+    def report(stage: str, done: int, total: int) -> None:
+        if time.monotonic() >= next_s.get(stage, 0):
+            next_s[stage] = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
+            progress(f"{stage}, {done} of {total}")
+
+    return report
 
 
 def _read_dataset(folder: Path) -> Iterator[Record]:

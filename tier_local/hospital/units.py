@@ -6,7 +6,7 @@ from collegium.machine.api.store import API_FOLDER
 from collegium.machine.units import COLLEGIUM_PROGRAM, hide_paths, render_unit, want_units
 from collegium.system.setup import render_paths_directive
 from tier_local.devices import count_gpus, requires_gpu
-from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.provisioning.hospital import RESULTS_FOLDER, HospitalSettings
 
 _GPU_DIRECTIVES = (
     "# After a boot, CUDA creates its device files through a setuid program, which this service may not use.",
@@ -28,7 +28,7 @@ def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> di
         render_paths_directive(
             "ReadOnlyPaths", [settings_file, policy if policy.parent == home else policy.parent], "-"
         ),
-        hide_paths(home / API_FOLDER),
+        hide_paths(home / API_FOLDER, home / RESULTS_FOLDER),
     ]
     if requires_gpu(hospital.device) or (hospital.device == "auto" and count_gpus()):
         service_directives += _GPU_DIRECTIVES

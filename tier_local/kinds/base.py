@@ -115,12 +115,14 @@ class ExportOptions:
         revision: The commit of `base` on the Hub.
         rounds: Number of training rounds, for the model card.
         label_offsets: A site's offset for each label's logit, if the model is for that site's own patients.
+        hospital: That site's name.
     """
 
     base: str | None = None
     revision: str | None = None
     rounds: int | None = None
     label_offsets: NDArray[np.float64] | None = None
+    hospital: str | None = None
 
 
 @dataclass(frozen=True)

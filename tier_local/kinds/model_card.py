@@ -82,7 +82,9 @@ def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, 
     if options.base is not None:
         rows["loads the base model from"] = f"`{options.base}`"
     rows["task"] = f"`{spec.name}`, digest `{spec.digest}`"
-    if (privacy := spec.privacy) is not None:
+    if options.hospital is not None:
+        rows["hospital"] = f"{escape_markdown(options.hospital)}'s own model; protect it like its records"
+    elif (privacy := spec.privacy) is not None:
         rows["differential privacy"] = (
             f"at most ε = {privacy.epsilon:g}, δ = {privacy.delta:g} per {privacy.unit}"
         )

@@ -28,6 +28,8 @@ from tier_local.site.settings import SiteFile
 from tier_local.site.workers.settings import WorkerSettings
 
 SETTINGS_FILE = "hospital.toml"
+RESULTS_FOLDER = "results"
+"""The folder, next to `hospital.toml`, with the hospital's own models. The site's sandbox excludes it."""
 _SETTINGS_HEADER = """\
 # The settings of this hospital's site; `collegium hospital doctor` checks them.
 # Paths are relative to this file's folder. Restart the site after a change.

@@ -69,7 +69,7 @@ class InProcessRunner:
         work, monitor = out / _WORK_FOLDER, _JobMonitor(job, len(network.sites), out, self._on_progress)
         hospitals = [_add_default_policy(network, site, job, out) for site in network.sites]
         work.mkdir(mode=0o700, exist_ok=True)
-        files = {site.name: _build_site_file(network, site, work) for site in hospitals}
+        files = {site.name: build_site_file(network, site, work) for site in hospitals}
         roster = network.build_roster(job.deadline_unix_s)
         sites, adapter = _LocalSites(job, roster, files, work, self._cache, monitor.update), None
         try:
@@ -116,7 +116,8 @@ def _show_local_logs(folder: Path, *, has_failed: bool) -> None:
                 _log.warning("%s: %s", file.parents[1].name, line)
 
 
-def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
+def build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
+    """Return the settings of a simulated site that has a policy. `work` holds its temporary files."""
     # `Network` requires both in this environment.
     assert site.data_folder is not None
     assert network.model_cache is not None

@@ -374,6 +374,58 @@ class Permit:
         )
 
 
+class LocalPermit:
+    """Permission for the hospital's own staff to fine-tune and test a task's model. It can release nothing.
+
+    The policy must let the task train and vote. Its hours and budgets limit only what a server asks for.
+    The constructor and all methods raise `PolicyRefusalError`.
+
+    Args:
+        site: The site's local settings.
+        spec: The task.
+        model_digest: The shared model, for the consent ledger.
+    """
+
+    def __init__(self, site: SiteFile, spec: TaskSpec, model_digest: str) -> None:
+        job = partial(
+            JobHeader, spec=spec.canonical_bytes().decode(), parent_digest=model_digest, round_number=1
+        )
+        self._training = Scope(site, DryRun(job=job(kind="train")), ignored_rules={Rule.HOURS}, is_local=True)
+        self._voting = replace(self._training, request=DryRun(job=job(kind="evaluate")))
+        self._store, self._next_check_s = RecordStore(self._training), 0.0
+        limit_memory(self.read_policy().resources)
+        self._training.is_admitted = True
+
+    def read_policy(self) -> Policy:
+        """Return the hospital's current policy."""
+        self._voting.require_policy()
+        return self._training.require_policy()
+
+    def check(self) -> None:
+        """Stop work that the policy or the kill switch now forbids. Reads them at most once per second."""
+        if time.monotonic() >= self._next_check_s:
+            self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
+            self.read_policy()
+
+    def records(self, kind: AnyKind) -> Selection:
+        """Return all three parts, without withdrawn records. Raises `InvalidInputError` if one is empty."""
+        read = partial(self._store.read, kind, RecordCache(), self.check)
+        used = Selection(read("train"), read("evaluate"))
+        selection = replace(used, test=self._store.without_used(read("test"), used.records))
+        for name, part in zip(("training", "held-out", "test"), selection.parts, strict=True):
+            if not part.records:
+                raise InvalidInputError(
+                    f"{self._training.site.site} has no usable {name} records. Registering a data set puts a "
+                    "tenth aside for testing; patients who trained or voted in this task do not count"
+                )
+        return selection
+
+    def log_use(self, selection: Selection) -> None:
+        """Note who is in the hospital's own models. Refuses if one of them has withdrawn meanwhile."""
+        self.read_policy()
+        self._store.log_use(selection.records)
+
+
 def reject(error: InnerRoundError) -> Released:
     """Reply to a message that reaches no policy. The error's text must be fixed, and is not logged."""
     return Released(encode_failure(error))

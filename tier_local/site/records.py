@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Literal
 
@@ -125,7 +125,8 @@ class RecordStore:
         Raises:
             PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
         """
-        if not self._scope.is_admitted or self._scope.use not in (use, "statistics"):
+        is_covered = self._scope.is_local or self._scope.use in (use, "statistics")
+        if not (self._scope.is_admitted and is_covered):
             raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
         self._scope.require_policy()
         spec, file, reasons = self._scope.spec, self._get_file(use), list[str]()
@@ -154,6 +155,16 @@ class RecordStore:
         limit = self._scope.require_policy().max_completion_tokens
         return encoded.filter([limit is None or tokens <= limit for tokens in encoded.completion_lengths])
 
+    def without_used(self, test: Dataset, others: Sequence[Record]) -> Dataset:
+        """Leave out the test patients who are among `others`, or trained or voted in an earlier export."""
+        known = {each.patient or each.identity for each in others}
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            pairs = zip(test.records, ledger.mark_used(self._scope.spec.digest, test.records), strict=True)
+        is_new = [not is_used and (each.patient or each.identity) not in known for each, is_used in pairs]
+        if used := is_new.count(False):
+            self._site.log_locally(f"left out {used} test records whose patients trained or voted")
+        return replace(test.filter(is_new), too_long=test.too_long)
+
     def log_use(self, records: Sequence[Record]) -> None:
         """Store which records the round used, so that a later withdrawal of consent can be traced to it.
 
@@ -161,7 +172,8 @@ class RecordStore:
             PolicyRefusalError: One of them was withdrawn meanwhile, or the ledger is unusable.
         """
         spec, job = self._scope.spec, self._scope.request.job
-        round_info = consent.RoundInfo(spec.name, spec.digest, job.round_number, job.parent_digest, job.kind)
+        use: consent.Use = "personalize" if self._scope.is_local else job.kind
+        round_info = consent.RoundInfo(spec.name, spec.digest, job.round_number, job.parent_digest, use)
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))
 

@@ -36,6 +36,7 @@ class Scope:
         request: The server's request, which is not trusted.
         clock: Returns the Unix time.
         ignored_rules: Rules that do not apply, because the hospital's own staff made the request.
+        is_local: Whether the hospital's staff want all parts of the data set, for a result that stays there.
         is_admitted: Whether the request has passed admission, without which no record is read.
         has_opened_records: Whether any reply, even a failure, now depends on the records.
     """
@@ -44,6 +45,7 @@ class Scope:
     request: Request
     clock: Callable[[], float] = time.time
     ignored_rules: Collection[Rule] = ()
+    is_local: bool = False
     is_admitted: bool = False
     has_opened_records: bool = False
 

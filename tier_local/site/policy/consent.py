@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
+from typing import Literal
 
 from collegium.system.files import atomic_write
 from contracts.job import JobKind
@@ -25,6 +26,7 @@ from tier_local.data.records import Record, normalize_patient_id
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
 
+Use = JobKind | Literal["personalize"]
 LEDGER_FILE = "records.sqlite"
 KEY_FILE = "records.key"
 _KEY_BYTES = 32
@@ -55,7 +57,7 @@ class RoundInfo:
     task_digest: str
     round: int
     parent_digest: str
-    use: JobKind
+    use: Use
 
 
 @dataclass(frozen=True)
@@ -157,6 +159,28 @@ class ConsentLedger:
                 "SELECT * FROM uses ORDER BY rowid"
             )
             if matches[digest]
+        ]
+
+    def mark_used(self, task_digest: str, records: Sequence[Record]) -> list[bool]:
+        """Return whether each record's patient, or else the record itself, trained or voted in a task."""
+        sets = self._database.execute(
+            "SELECT hashes FROM sets WHERE digest IN "
+            "(SELECT records FROM uses WHERE task_digest = ? AND use IN ('train', 'evaluate'))",
+            (task_digest,),
+        )
+        used = {each for (joined,) in sets for each in _split_hashes(joined)}
+        links = [
+            row
+            for row in self._database.execute("SELECT patient, hash FROM patient_records")
+            if row[1] in used
+        ]
+        # A record may have been used before its data set had a patient column.
+        unnamed = used.difference(each for _, each in links)
+        patients = {patient for patient, _ in links}
+        return [
+            each.patient in patients
+            or self._hash(replace(each, patient=None)) in (unnamed if each.patient else used)
+            for each in records
         ]
 
     def withdrawn_hashes(self) -> set[bytes]:

@@ -46,10 +46,10 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     built = task.build(layout.task)
     spec = built.spec
     files = sorted(layout.data.rglob("*.jsonl"))
-    assert len(files) == 17
+    assert len(files) == 25
     # A hospital with fewer records than a batch must not repeat them ten times.
     assert spec.training.count_steps(examples=12) == 2
-    assert sum(len(read_records(file, spec.data)) for file in files) == 150
+    assert sum(len(read_records(file, spec.data, pytest.fail)) for file in files) == 150
 
     model = read_parent(spec, spec.initial_adapter_digest, built.adapter_file.read_bytes())
     with closing(evaluation.BackgroundEvaluator(spec, task.load_kind(), layout.test_records)) as evaluator:

@@ -451,7 +451,7 @@ def test_a_request_must_fit_its_job_and_task(hospital: Hospital, kind: Any, fiel
         (r"read_records|TRAINING_FILE|HELDOUT_FILE|TEST_FILE|RECORD_FILES", {"records"}),
         (r"RecordStore\(", {"permit", "mechanisms"}),
         (r"rehearse\(", {"permit", "dry_run"}),
-        (r"is_admitted ?=", {"permit"}),
+        (r"is_(admitted|local) ?=", {"permit"}),
     ],
 )
 def test_no_site_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:

@@ -1,0 +1,241 @@
+"""A hospital's own models: what they gain, which patients they use, and that they stay at the hospital."""
+
+import io
+import math
+import pickle
+import shutil
+import subprocess
+import zipfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import onnxruntime
+import pytest
+from scipy.special import softmax
+
+import collegium
+from collegium.cli.output import CommandError
+from collegium.machine.api import jobs
+from collegium.machine.api.store import Scope
+from contracts.digests import file_digest
+from deploy.demo import random_llama
+from tests.support import kind_data
+from tests.support.kind_data import Rows, make_table, write_rows
+from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.node_settings import set_settings
+from tests.support.operator_api import authorize, open_client
+from tests.support.replies import decode_success
+from tier_local.data.records import RECORD_FILES, count_lines
+from tier_local.errors import PolicyRefusalError
+from tier_local.hospital.api import API
+from tier_local.hospital.operations import Hospital
+from tier_local.rules import Rule
+from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.egress import LOG_FILE
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+KIND, ROWS = "tabular-classification", make_table(300, prevalence=0.2)
+
+
+@pytest.fixture(scope="module")
+def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    return DraftedTask(tmp_path_factory.mktemp("task"), KIND, make_table(200))
+
+
+@pytest.fixture(autouse=True)
+def few_resamples(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 30)
+
+
+@pytest.fixture
+def site(task: DraftedTask, tmp_path: Path) -> Site:
+    (site := Site(tmp_path / "site")).join(task, rows=ROWS)
+    return site
+
+
+def personalize(site: Site, task: DraftedTask, progress: Callable[[str], Any] = len) -> collegium.Evaluation:
+    """The shared model is the untrained one."""
+    return site.hospital.personalize(task.spec, task.initial, task.spec.initial_adapter_digest, 1, progress)
+
+
+def flip(rows: Rows) -> Rows:
+    return [row | {"label": "no" if row["label"] == "yes" else "yes"} for row in rows]
+
+
+def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: Path) -> None:
+    sites = {"a": make_table(300, 1), "b": make_table(300, 2), "odd": flip(make_table(300, 3))}
+    rows = [row | {"site": name} for name, own in sites.items() for row in own]
+    drafted = collegium.draft(rows, kind=KIND, site="site", rounds=3)
+    run = collegium.simulate(
+        drafted, rows, personalize=True, baselines=["odd"], out=tmp_path / "run", threads=1
+    )
+    own = collegium.Run.load(run.folder).hospitals["odd/odd"]
+    models = own.read_comparison().models
+    assert models["shared"]["loss_nats"].difference.low > 0
+    assert models["personalized"]["loss_nats"].value < models["shared"]["loss_nats"].low
+    assert file_digest(own.adapters["shared"]) == run.rounds[-1].model_digest
+    assert file_digest(own.adapters["alone"]) == file_digest(run.adapters["odd alone"])
+
+
+def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task: DraftedTask) -> None:
+    site.run("personalize", task.folder, "--digest", task.spec.digest, exit_code=2)
+    site.run("comparison", task.spec.digest, exit_code=2)
+    result = site.run("personalize", task.folder, "--digest", task.spec.initial_adapter_digest, "--rounds", 1)
+    assert site.run("comparison", task.spec.digest) == result
+    assert result["comparison"]["patients"] == count_lines(site.home / "records/test.jsonl")
+    assert not result["comparison"]["notes"]
+    own, shared = collegium.Run.load(result["folder"]), collegium.Run.load(task.folder)
+    (adjusted,), (plain,) = own.predict(ROWS[:1], adapter="shared"), shared.predict(ROWS[:1])
+    assert adjusted["probability_yes"] < plain["probability_yes"] - 0.1
+
+
+def test_test_patients_influence_no_model(site: Site, task: DraftedTask) -> None:
+    before = personalize(site, task)
+    file = site.home / "records/test.jsonl"
+    file.write_text(file.read_text().replace('"yes"', '"no"'))
+    assert personalize(site, task).adapter_digests == before.adapter_digests
+    assert math.isnan(site.hospital.read_comparison(task.spec.digest).models["alone"]["auroc"].value)
+
+
+@pytest.mark.parametrize(("job", "name"), [("train", "train.jsonl"), ("evaluate", "heldout.jsonl")])
+def test_a_patient_who_took_part_is_never_tested_on(
+    site: Site, task: DraftedTask, job: Any, name: str
+) -> None:
+    decode_success(site.request(task, job))
+    used, test = site.home / "records" / name, site.home / "records/test.jsonl"
+    patients, (moved, *kept) = count_lines(test), used.read_text().splitlines(keepends=True)
+    used.write_text("".join(kept))
+    test.write_text(test.read_text() + moved.replace('"age": ', '"age": 1'))
+    assert personalize(site, task).patients == patients
+    shutil.copy(used, test)
+    with pytest.raises(collegium.InvalidInputError):
+        personalize(site, task)
+
+
+def test_withdrawn_patients_are_traced_and_left_out(site: Site, task: DraftedTask) -> None:
+    before = personalize(site, task)
+    done = site.hospital.withdraw([], [], [], [row["patient_id"] for row in ROWS[::2]], dry_run=False)
+    assert (done.personalized_tasks, done.notices) == ([task.spec.digest], [])
+    after = personalize(site, task)
+    site.join(task, rows=ROWS[1::2])
+    assert before != after == personalize(site, task)
+
+
+@pytest.mark.parametrize("rule", [Rule.CONSENT, Rule.KILL_SWITCH, Rule.DATASETS])
+def test_a_refusal_during_the_work_keeps_the_earlier_result(
+    site: Site, task: DraftedTask, rule: Rule
+) -> None:
+    hospital, before = site.hospital, personalize(site, task)
+    datasets = [{"folder": str(site.home / "records"), "uses": ["train"]}]
+    actions = {
+        Rule.CONSENT: lambda _: hospital.withdraw([], [1], [], dry_run=False),
+        Rule.KILL_SWITCH: lambda _: hospital.set_paused(True),
+        Rule.DATASETS: lambda _: hospital.change_policy({"datasets": datasets}, None),
+    }
+    with pytest.raises(PolicyRefusalError) as refusal:
+        personalize(site, task, actions[rule])
+    assert refusal.value.rule is rule
+    assert hospital.read_comparison(task.spec.digest) == before
+    assert [each.name for each in (site.home / "results").iterdir()] == [task.spec.digest]
+
+
+def test_no_request_reaches_the_models(site: Site, task: DraftedTask) -> None:
+    def ask() -> list[object]:
+        return [decode_success(site.request(task, job)) for job in ("train", "evaluate", "statistics")]
+
+    replies, log = ask(), (site.home / "state" / LOG_FILE).read_bytes()
+    digest = personalize(site, task).adapter_digests["personalized"]
+    assert (site.home / "state" / LOG_FILE).read_bytes() == log
+    assert ask() == replies
+    (model,) = (each for each in site.home.rglob("*") if each.is_file() and file_digest(each) == digest)
+    # Even a request that took over the site's process could not read it.
+    sandbox = build_site_profile(site.hospital.settings.site_file())
+    for file, exit_code in ((site.home / "records" / RECORD_FILES[0], 0), (model, 1)):
+        done = subprocess.run(sandbox.command(["cat", str(file)]), capture_output=True, check=False)
+        assert done.returncode == exit_code
+
+
+def test_results_are_not_written_where_jobs_can_read(site: Site, task: DraftedTask) -> None:
+    set_settings(site.hospital.file, model_cache=".")
+    site.hospital = Hospital.load(site.hospital.file)
+    with pytest.raises(CommandError) as error:
+        personalize(site, task)
+    assert error.value.code == "results_exposed"
+
+
+def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path: Path) -> None:
+    task = DraftedTask(tmp_path / "task", KIND, ROWS, ["--epsilon", 8, "--rounds", 1])
+    (site := Site(tmp_path / "site")).join(task)
+    decode_success(site.request(task, "train"))
+    spent = site.hospital.read_privacy_budget()
+    assert personalize(site, task).notes
+    assert site.hospital.read_privacy_budget() == spent
+    folder = collegium.Run.load(site.hospital.find_results(task.spec.digest)).export(tmp_path / "model")
+    assert "ε" not in (folder / "README.md").read_text()
+
+
+def test_the_api_personalizes_compares_and_exports(
+    site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start(
+        runner: jobs.JobRunner, job: Any, operation: jobs.Operation, clean_up: Callable[[], None]
+    ) -> None:
+        pickle.loads(pickle.dumps(operation))(print)  # noqa: S301
+        clean_up()
+
+    monkeypatch.setattr(jobs.JobRunner, "start", start)
+    store_offered_task(site.home / "state", task.spec)
+    client, path = open_client(API, site.hospital.file), f"/v1/tasks/{task.spec.digest}"
+    assert client.get(f"{path}/comparison").status_code == 404
+    test = site.home / "records/test.jsonl"
+    test.write_text(test.read_text().replace('"yes"', '"no"'))
+    query = {"model_digest": task.spec.initial_adapter_digest, "rounds": 1}
+    client.post(f"{path}/personalization", params=query, content=task.initial).raise_for_status()
+    models = client.get(f"{path}/comparison").json()["models"]
+    assert (list(models), models["alone"]["auroc"]["value"]) == (
+        ["base", "alone", "shared", "personalized"],
+        None,
+    )
+    client.post(f"{path}/export").raise_for_status()
+    assert (
+        client.get(f"{path}/export", headers=authorize(site.hospital.file, Scope.OPERATE)).status_code == 403
+    )
+    model = zipfile.ZipFile(io.BytesIO(client.get(f"{path}/export").content)).read("model.onnx")
+    (logits,) = onnxruntime.InferenceSession(model).run(None, {"inputs": np.float32([[70, 2, 0]])})
+    own = collegium.Run.load(site.hospital.find_results(task.spec.digest))
+    (predicted,) = own.predict([{"age": 70, "lactate": 2, "ward": "icu"}])
+    assert predicted["probability_yes"] == pytest.approx(softmax(logits[0])[1], abs=1e-5)
+
+
+@pytest.mark.parametrize("case", ["choices", "chat", "token-classification", "forecasting"])
+def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> None:
+    sentences, options = kind_data.make_sentences(100), {"model_cache": tmp_path / "site/models", "rounds": 1}
+    if case == "forecasting":
+        drafted = collegium.draft(rows := kind_data.make_series(60), kind=case, **options)
+    elif case == "token-classification":
+        drafted = collegium.draft(
+            rows := sentences, kind_data.save_tiny_encoder(tmp_path / "model"), kind=case, **options
+        )
+    else:
+        random_llama.write(tmp_path / "model")
+        rows = [
+            {"text": row["text"][:30], "label": row["label"], "mrn": at}
+            if case == "choices"
+            else {"prompt": f"{at}?", "completion": f"it is {at}", "mrn": at}
+            for at, row in enumerate(sentences)
+        ]
+        drafted = collegium.draft(rows, tmp_path / "model", **options)
+    built = drafted.update(training={"steps": 10, "epochs": None}).build(tmp_path / "task")
+    assert built.spec.data.kind == case
+    (site := Site(tmp_path / "site")).hospital.approve_task(built.spec.digest)
+    site.hospital.check_dataset(built.spec, write_rows(tmp_path / "rows", rows), (), print, register=True)
+    result = site.run("personalize", built.folder, "--digest", built.spec.initial_adapter_digest)
+    losses = {name: each["loss_nats"]["value"] for name, each in result["comparison"]["models"].items()}
+    assert max(losses["alone"], losses["personalized"]) < losses["shared"]
+    again = collegium.Run.load(result["folder"], drafted.model_cache).evaluate(
+        site.home / "records/test.jsonl", intervals=False
+    )
+    assert again.models["personalized"]["loss_nats"].value == pytest.approx(losses["personalized"], rel=1e-4)

@@ -1,0 +1,19 @@
+"""The choice among the checkpoints of local training."""
+
+import numpy as np
+import pytest
+
+from tier_local.training.local import average_checkpoints
+
+CHECKPOINTS = [{"w": np.float32([value])} for value in (0, 1, 100)]
+
+
+@pytest.mark.parametrize("scale", [1, 0.001])
+@pytest.mark.parametrize(("examples", "low", "high"), [(10, 0.5, 0.75), (10_000, 0.99, 1)])
+def test_a_small_lead_decides_only_with_many_examples(
+    examples: int, low: float, high: float, scale: float
+) -> None:
+    losses_CB = scale * np.tile([[1, 1], [0.45, 1.45], [3, 3]], examples // 2)
+    mean = average_checkpoints(CHECKPOINTS, losses_CB)["w"]
+    assert mean.dtype == np.float32
+    assert low < mean[0] <= high
