@@ -5,6 +5,8 @@ fields that were set explicitly, so adding an optional field in a later version 
 Payments, deadlines and quorums are not in the spec but in the on-chain ``Terms``.
 """
 
+import json
+from functools import lru_cache
 from pathlib import PurePosixPath
 from typing import Annotated, Literal, Self
 
@@ -211,9 +213,15 @@ class TaskSpec(SpecModel):
 
     def canonical_bytes(self) -> bytes:
         """Serialize the explicitly set fields as canonical JSON (RFC 8785)."""
-        return rfc8785.dumps(self.model_dump(mode="json", by_alias=True, exclude_unset=True))
+        return _canonicalize(json.dumps(self.model_dump(mode="json", by_alias=True, exclude_unset=True)))
 
     @property
     def digest(self) -> str:
         """The hash that identifies this task spec: the SHA-256 of its canonical JSON."""
         return sha256_digest(self.canonical_bytes())
+
+
+# RFC 8785 is slow in Python, and a site needs the digest at every check of its policy.
+@lru_cache(maxsize=8)
+def _canonicalize(text: str) -> bytes:
+    return rfc8785.dumps(json.loads(text))

@@ -4,6 +4,7 @@ import math
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property, lru_cache
 from itertools import pairwise
 from typing import Annotated, Self
 
@@ -25,7 +26,7 @@ class Bins:
 
     edges: Sequence[float]
 
-    @property
+    @cached_property
     def names(self) -> list[str]:
         """The name of each bin. A range includes its lower end."""
         ranges = (f"{low:.10g} to {high:.10g}" for low, high in pairwise(self.edges))
@@ -60,7 +61,13 @@ class Scale(SpecModel):
     @property
     def bins(self) -> Bins:
         """Bins that are one standard deviation wide."""
-        return Bins([self.mean + distance * self.std for distance in range(-2, 3)])
+        return _build_bins(self.mean, self.std)
+
+
+# A data check needs them for every cell.
+@lru_cache(maxsize=4096)
+def _build_bins(mean: float, std: float) -> Bins:
+    return Bins([mean + distance * std for distance in range(-2, 3)])
 
 
 def round_shares(counts: Mapping[str, int]) -> dict[str, float]:
