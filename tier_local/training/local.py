@@ -22,10 +22,11 @@ from tier_local.devices import AttnImplementation
 from tier_local.files import mmap_chunks
 from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.learner import Learner
-from tier_local.training.scoring import clip_losses, compute_training_weights
+from tier_local.training.scoring import compute_training_weights
 from tier_local.training.task_model import AnyExample, ModelLoader, ProgressCallback
 
 _CHECKPOINTS, _RESAMPLES = 8, 256
+_DIVERGED_LOSS_NATS = 1e6
 
 
 @dataclass(frozen=True, eq=False)
@@ -122,7 +123,9 @@ class LocalTrainer:
         )
         strata_B = np.array([example.stratum for example in sample])
         weights_B = compute_training_weights(strata_B, data.loss_weights)[strata_B]
-        return average_checkpoints(checkpoints, clip_losses(np.stack(list(losses.values()))) * weights_B)
+        # Not clipped as in a vote, which would hide progress on the examples that the start gets badly wrong.
+        losses_CB = np.fmin(np.stack(list(losses.values())), _DIVERGED_LOSS_NATS)
+        return average_checkpoints(checkpoints, losses_CB * weights_B)
 
 
 def average_checkpoints(checkpoints: Sequence[Tensors], losses_CB: NDArray[np.float64]) -> Tensors:
