@@ -20,6 +20,7 @@ from contracts.protocol.settlement import Standing
 from deploy.consortium.baselines import Baselines
 from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.simulation import add_hospital_runs
+from tests.bench import _sentiment
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SCENARIOS, SEEDS, Scenario
 from tests.bench._size import TINY
@@ -76,9 +77,6 @@ def _play(scenario: Scenario, folder: Path, results: _Results) -> None:
 
 
 def _measure(names: Sequence[str]) -> Iterator[Row]:
-    if not (TINY or os.environ.get("DATA")):
-        sys.stderr.write("skew is left out: set DATA to the folder of its data sets\n")
-        return
     results = {name: _Results() for name in names}
     for name, own in results.items():
         start_s = time.process_time()
@@ -121,10 +119,15 @@ def _summarize(results: Mapping[str, _Results]) -> Iterator[Row]:
 
 def run() -> Iterator[Row]:
     """Yield the rows of all scenarios together, and then that of the language model."""
+    if not (TINY or os.environ.get("DATA")):
+        sys.stderr.write("skew is left out: set DATA to the folder of its data sets\n")
+        return
     yield from _measure(list(SCENARIOS))
+    yield from _sentiment.run()
 
 
 PARTS: dict[str, Callable[[], Iterator[Row]]] = {
     "scenarios": partial(_measure, list(SCENARIOS)),
+    "sentiment": _sentiment.run,
     **{name: partial(_measure, [name]) for name in SCENARIOS},
 }
