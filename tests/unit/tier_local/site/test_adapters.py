@@ -125,7 +125,7 @@ def test_aggregate_that_overflows_does_not_fail_the_vote(
 def test_malformed_or_substituted_proposal_is_refused_every_time(tmp_path: Path, code: str) -> None:
     site = Site(tmp_path)
     valid = site.proposals[site.recipe.proposals[0]]
-    data = valid[:8].ljust(len(valid), b"\xff")
+    data = valid[:16].ljust(len(valid), b"\xff")
     digest = sha256_digest(data) if code == "invalid_scale" else ZERO_DIGEST
     site.proposals[digest] = data
     for _ in range(2):
