@@ -10,7 +10,7 @@ from collegium.system.text_file import read_text
 from contracts.api.council import GovernanceActionResponse
 from contracts.digests import file_digest
 from contracts.errors import AdapterDigestMismatchError
-from contracts.protocol.terms import InvalidTermsError, Terms, convert_tolerance
+from contracts.protocol.terms import InvalidTermsError, Terms, convert_nats
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 
 SPEC_FILE, ADAPTER_FILE, TERMS_FILE = "task.json", "adapter.safetensors", "terms.json"
@@ -42,7 +42,7 @@ class BuiltTask:
                 stored = {**json.loads(read_text(file))}
             except (TypeError, ValueError) as error:
                 raise InvalidTermsError(f"{file} is not a JSON object") from error
-            terms = convert_tolerance(stored) | convert_tolerance(terms)
+            terms = convert_nats(stored) | convert_nats(terms)
         return cls(spec, spec.build_terms(**terms), folder)
 
     @property

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, JsonOption, bad_input
+from collegium.cli.output import CommandGroup, CommandResult, JsonOption, bad_input, print_status
 from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import read_json_object
 from orchestrator.cli.models import format_template
@@ -62,6 +62,7 @@ def submit(
     with handle_errors(as_json), TemporaryDirectory() as scratch:
         built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
         if hub is not None:
+            print_status(built.terms.describe_fault_tolerance())
             return action_result(hub, built.submit(hub, name), wait_s)
     lines = [f"wrote the task to {out}" if out else "the task is valid", f"digest {built.spec.digest}"]
     if cost:
@@ -70,7 +71,13 @@ def submit(
             f"the model ({cost['weight_bytes'] / 1e9:.1f} GB), and {cost['step_core_seconds']:.0f} CPU "
             "core-seconds without a GPU"
         )
-    result = {"digest": built.spec.digest, "terms": built.terms.model_dump(), **cost}
+    lines.append(built.terms.describe_fault_tolerance())
+    result = {
+        "digest": built.spec.digest,
+        "terms": built.terms.model_dump(),
+        "tolerated_dishonest": built.terms.tolerated_dishonest,
+        **cost,
+    }
     return CommandResult(result, "\n".join(lines))
 
 

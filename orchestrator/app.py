@@ -60,6 +60,7 @@ from orchestrator.reports.progress import routes as progress
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
 from orchestrator.rounds.absences import routes as absences
+from orchestrator.rounds.aggregates import routes as aggregates
 from orchestrator.rounds.comments import routes as comments
 from orchestrator.rounds.communication import routes as communication
 from orchestrator.rounds.messages import routes as messages
@@ -84,6 +85,7 @@ _ROUTERS = (
     rounds.router,
     messages.router,
     absences.router,
+    aggregates.router,
     communication.router,
     evaluations.router,
     models.router,

@@ -99,5 +99,17 @@ class NodeRefusalError(TierGlobalError):
         return ConflictError(str(self), self.code)
 
 
+class AggregateMismatchError(NodeRefusalError):
+    """The model that the chain records for a round is not the aggregate of its accepted proposals."""
+
+    def __init__(self, task: int, round_number: int) -> None:
+        super().__init__(
+            "aggregate_mismatch",
+            f"the model of round {round_number} of task {task} is not the aggregate of its accepted "
+            "proposals, so neither it nor a later one is used; confirm this with `collegium verify`, and "
+            "ask the council to void the round",
+        )
+
+
 class RoundOverdueError(TierGlobalError):
     """A phase is long past its deadline and nobody has advanced the round on chain."""

@@ -148,6 +148,7 @@ def verify_facts(
         rounds=replay.rounds,
         unconfirmed_rounds=replay.unconfirmed_rounds,
         checkpoints=task.checkpoints,
+        discarded_rounds=task.discarded_rounds,
         facts=tuple(compare.facts),
         wrong=wrong,
         notes=tuple(compare.notes),

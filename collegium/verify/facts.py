@@ -75,6 +75,18 @@ class TaskFacts:
     """By seed block, what the source of randomness still reports, where seeds are not the RPC's hashes."""
 
     @property
+    def discarded_rounds(self) -> tuple[int, ...]:
+        """The closed rounds that are voided, or that ended with a voided round's model."""
+        voided = {each.aggregate_digest for each in self.rounds.values() if each.is_voided}
+        # A forged digest can be that of a model which is still in force.
+        voided -= {each.aggregate_digest for each in self.rounds.values() if not each.is_voided}
+        voided -= {self.view.terms.initial_adapter_digest}
+        numbers = {number for number, each in self.rounds.items() if each.is_voided}
+        return tuple(
+            sorted(numbers | {each.round for each in self.checkpoints if each.model_digest in voided})
+        )
+
+    @property
     def checkpoints(self) -> tuple[Checkpoint, ...]:
         """For each closed round of the task: the block that closed it, and the resulting adapter's digest.
 

@@ -125,6 +125,8 @@ class Verdict(_Part):
     """The number of facts that could not be checked; ``notes`` has the reasons."""
     rounds: tuple[RoundView, ...] = ()
     """The verified rounds, starting with the first. The last may still be open."""
+    discarded_rounds: tuple[int, ...] = ()
+    """The rounds whose model the council has voided. Such a model may be wrong."""
     unconfirmed_rounds: tuple[int, ...] = ()
     """The rounds that may have ended with another model if all queried endpoints hide attestations."""
     checkpoints: tuple[Checkpoint, ...] = ()

@@ -56,12 +56,19 @@ def verdicts(
             raise InvalidInputError("--validator takes an account: 0x and 40 hex digits")
         trusted = {str(to_checksum_address(each)) for each in validator}
         at = Deployment.parse(read_text(deployment).encode())
-        closed = _closed_up_to(round_number, CrossCheckedChain(rpc_url, at), task)
+        closed, discarded = _closed_up_to(round_number, CrossCheckedChain(rpc_url, at), task)
         target = closed[max(closed)]
+        if target.round in discarded:
+            print_line(
+                Console(), f"WRONG: the council has voided the model of round {target.round}", "bold red"
+            )
+            raise typer.Exit(ExitCode.WRONG_FACT)
         agreeing = set()
         for verdict in _iter_trusted_verdicts(
             folder, trusted, at, task, closed, wants_last=round_number is None
         ):
+            if verdict.round in discarded:
+                continue
             # Earlier rounds count too, because a watcher signs nothing after a wrong round.
             if (verdict.result, verdict.model_digest) != ("ok", closed[verdict.round].model_digest):
                 reported = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
@@ -80,8 +87,10 @@ def verdicts(
         print_line(Console(), f"ok: {count} with model {target.model_digest}", "green")
 
 
-def _closed_up_to(last: int | None, endpoints: CrossCheckedChain, task: int) -> dict[int, Checkpoint]:
-    """Return the checkpoints of rounds 1 to ``last``. Raises ``ChainError`` if the endpoints disagree."""
+def _closed_up_to(
+    last: int | None, endpoints: CrossCheckedChain, task: int
+) -> tuple[dict[int, Checkpoint], tuple[int, ...]]:
+    """Return the checkpoints of rounds 1 to ``last``, and the discarded rounds, or raise ``ChainError``."""
     try:
         facts = endpoints.read_task(task, Comparison())
     except MismatchError as found:
@@ -91,7 +100,7 @@ def _closed_up_to(last: int | None, endpoints: CrossCheckedChain, task: int) -> 
     closed = {each.round: each for each in facts.checkpoints if 1 <= each.round <= last}
     if len(closed) != last:
         raise ChainError(f"the endpoint does not show round {last} and all before it as closed")
-    return closed
+    return closed, facts.discarded_rounds
 
 
 def _iter_trusted_verdicts(

@@ -6,7 +6,6 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.base import AddressText, ResponseModel, StrictInteger
 from contracts.digests import Digest
-from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.terms import DEFAULT_TERMS, MAX_TOLERANCE_MICRONATS, Terms
 
 SimpleRule = Literal["weighted_mean", "mean", "coordinate_median", "trimmed_mean"]
@@ -57,6 +56,7 @@ class TaskTemplateResponse(ResponseModel):
     batch_size: int
     learning_rate: float
     rule: str
+    early_stopping_rounds: int
     min_improvement: float
 
 
@@ -75,7 +75,7 @@ class TaskDraft(BaseModel):
 
     The kind `template` keeps the template's whole data section. Any model other than a causal language model
     needs it. `tolerance` and `min_improvement` are in nats, and default to the template's, if it has them.
-    An `early_stopping_rounds` of 0 turns early stopping off.
+    An `early_stopping_rounds` of 0 turns early stopping off, which is the default with differential privacy.
 
     LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.0002,
     because higher rates memorize records.
@@ -108,8 +108,8 @@ class TaskDraft(BaseModel):
     rule: SimpleRule | None = None
 
     rounds: StrictInteger = _default("rounds")
-    early_stopping_rounds: StrictInteger = DRAFT_EARLY_STOPPING.rounds
-    min_improvement: Annotated[_Nats, Field(ge=1e-6)] | None = None
+    early_stopping_rounds: StrictInteger | None = None
+    min_improvement: Annotated[_Nats, Field(ge=0)] | None = None
     proposers: StrictInteger = _default("proposers")
     voters: StrictInteger = _default("voters")
     min_seats: StrictInteger = _default("min_seats")
@@ -147,9 +147,16 @@ class ExamplePart(ResponseModel):
 
 
 class DraftPreview(ResponseModel):
-    """The spec and terms that could be built from a draft, and its first invalid field, if any."""
+    """The spec and terms that could be built from a draft, and its first invalid field, if any.
+
+    `seats` counts the groups of the requested nodes, and `tolerated_dishonest` how many of them can be
+    dishonest if all take part. `min_tolerated_dishonest` holds in a round of only `terms.min_seats` seats.
+    """
 
     problem: DraftProblem | None = None
     spec: dict[str, Any] | None = None
     example: tuple[ExamplePart, ...] = ()
     terms: Terms | None = None
+    seats: int | None = None
+    tolerated_dishonest: int | None = None
+    min_tolerated_dishonest: int | None = None

@@ -17,12 +17,13 @@ CardLimitation = Literal[
     "reports_unchecked",
     "evaluated_by_admin",
     "no_clinical_validation",
+    "aggregates_unchecked",
     "no_differential_privacy",
     "reports_missing",
     "not_evaluated",
     "no_results_by_stratum",
 ]
-"""Caveats that a model card lists. The last three appear only where they apply."""
+"""Caveats that a model card lists. Most appear only where they apply."""
 
 
 class ArtifactResponse(ResponseModel):

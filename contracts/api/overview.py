@@ -11,13 +11,13 @@ DecisionKind = Literal[
     "withdrawal",
     "approvals",
     "paused",
-    "stopped_early",
     "approval_requested",
     "own_fine",
     "own_certificate",
 ]
 """The last three are decided by a network's operator, the others by the admin."""
 ProblemKind = Literal[
+    "forged",
     "chain",
     "endpoint",
     "audit",

@@ -74,6 +74,17 @@ class ProgressResponse(ResponseModel):
     estimated_from: Literal["progress", "previous_round"] | None = None
 
 
+class AggregateChecksResponse(ResponseModel):
+    """How the models of a task's final rounds compare with the aggregates that the hub computed.
+
+    `forged_round` is the first round whose model differs, and `unchecked_rounds` are those that the hub has
+    not computed. Voided rounds count as neither.
+    """
+
+    forged_round: int | None
+    unchecked_rounds: tuple[int, ...]
+
+
 class GrantResponse(ResponseModel):
     """A token that lets a drawn node download a round's artifacts and, as a proposer, upload its own."""
 

@@ -6,7 +6,7 @@ from contracts.api.base import AddressText, Amount, ResponseModel
 from contracts.digests import Digest
 from contracts.protocol.terms import Terms
 
-TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished", "stopped_early"]
+TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
 """`ending`: cancelled, but the last round is still open."""
 
 
@@ -20,26 +20,16 @@ class TreasuryResponse(ResponseModel):
     claimed: dict[int, Amount]
 
 
-class EarlyStopResponse(ResponseModel):
-    """Why a task stopped early.
-
-    Each of the last `rounds` played rounds improved the validation loss by less than
-    `min_improvement_micronats`. `improvements_micronats` lists their improvements, oldest first.
-    """
-
-    rounds: int
-    min_improvement_micronats: int
-    improvements_micronats: tuple[int, ...]
-
-
 class TaskResponse(ResponseModel):
     """A task. `points` holds each group's balance. `treasury` is null for tasks without money.
 
     Final and rejected rounds count as played; the task ends after `terms.rounds` of them. `requested_nodes`
     are the nodes that the dashboard asks for approval (all, if empty), but any admitted node can approve.
 
-    `early_stop` is set if `status` is `stopped_early`. The hub then requests no further round, but
-    `ended_unix_s` stays null until the task is cancelled or expires on chain.
+    `forged_round` is the first round whose model on chain is not the aggregate that the hub computed. Until
+    the council voids it, the hub runs no round of the task, and `parent_digest` must not be used.
+
+    `is_stopped_early` is true if the task has finished because its rounds no longer improved the model.
     """
 
     final: bool
@@ -48,7 +38,8 @@ class TaskResponse(ResponseModel):
     purpose: str | None = None
     requested_nodes: tuple[AddressText, ...] = ()
     status: TaskStatus
-    early_stop: EarlyStopResponse | None = None
+    forged_round: int | None = None
+    is_stopped_early: bool = False
     spec_digest: Digest
     terms: Terms
     parent_digest: Digest

@@ -22,6 +22,7 @@ class AbsenceReason(StrEnum):
     WRONG_KEY = "wrong_key"
     SIGNER_UNAVAILABLE = "signer_unavailable"
     INCOMPATIBLE_VERSION = "incompatible_version"
+    AGGREGATE_MISMATCH = "aggregate_mismatch"
     REPLY_REJECTED = "reply_rejected"
     REFUSED = "refused"
 

@@ -12,6 +12,7 @@ from contracts.digests import ZERO_DIGEST, Digest, format_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.messages import MAX_PROPOSERS, ZERO_ADDRESS, Address
+from contracts.protocol.settlement import count_tolerated_dishonest
 from contracts.sanitize import describe_validation_error
 
 DAY_S = 86_400
@@ -67,21 +68,26 @@ def _parse_number(text: str) -> int | float | str:
     return float(text) if re.fullmatch(r"\d*\.?\d+(e-?\d+)?", text) else text
 
 
-def convert_tolerance(terms: Mapping[str, object]) -> dict[str, object]:
-    """Return terms with any ``tolerance``, in nats, replaced by the chain's ``tolerance_micronats``.
+def convert_nats(terms: Mapping[str, object]) -> dict[str, object]:
+    """Return terms with ``tolerance`` and ``min_improvement``, in nats, replaced by the chain's micronats.
 
     Raises:
-        InvalidTermsError: The tolerance is out of range, or is given in both units.
+        InvalidTermsError: A value is out of range, or is given in both units.
     """
-    converted, max_nats = {**terms}, MAX_TOLERANCE_MICRONATS / 1e6
-    if "tolerance" not in terms:
-        return converted
-    if "tolerance_micronats" in terms:
-        raise InvalidTermsError("terms.tolerance_micronats: remove this key, because terms.tolerance sets it")
-    nats = converted.pop("tolerance")
-    if isinstance(nats, bool) or not isinstance(nats, int | float) or not 0 <= nats <= max_nats:
-        raise InvalidTermsError(f"terms.tolerance: expected nats from 0 to {max_nats:g}, such as 0.05")
-    return converted | {"tolerance_micronats": round(nats * 1e6)}
+    converted = {**terms}
+    for name, limit in (
+        ("tolerance", MAX_TOLERANCE_MICRONATS),
+        ("min_improvement", MAX_IMPROVEMENT_MICRONATS),
+    ):
+        if name not in terms:
+            continue
+        if f"{name}_micronats" in terms:
+            raise InvalidTermsError(f"terms.{name}_micronats: remove this key, because terms.{name} sets it")
+        nats = converted.pop(name)
+        if isinstance(nats, bool) or not isinstance(nats, int | float) or not 0 <= nats <= limit / 1e6:
+            raise InvalidTermsError(f"terms.{name}: expected nats from 0 to {limit / 1e6:g}, such as 0.05")
+        converted[f"{name}_micronats"] = round(nats * 1e6)
+    return converted
 
 
 class InvalidTermsError(ProtocolError):
@@ -179,6 +185,21 @@ class Terms(BaseModel):
         return self.gate != ZERO_ADDRESS
 
     @property
+    def tolerated_dishonest(self) -> int:
+        """How many dishonest networks every round survives, even one with the fewest seats allowed."""
+        return count_tolerated_dishonest(self.min_seats, self.voters)
+
+    def describe_fault_tolerance(self) -> str:
+        """Say in one sentence how many dishonest networks these terms survive."""
+        limit, larger = count_tolerated_dishonest(MAX_SEATS, self.voters), "and no more in a larger one"
+        if limit > self.tolerated_dishonest:
+            larger = f"and fewer than half of the seats in a larger one, up to {limit}"
+        return (
+            f"These terms survive {_pluralize(self.tolerated_dishonest, 'dishonest network')} in a round of "
+            f"{self.min_seats} seats, {larger}; more can block or decide a round."
+        )
+
+    @property
     def longest_round_s(self) -> int:
         """The duration of a round in which every phase runs to its deadline.
 
@@ -191,7 +212,7 @@ class Terms(BaseModel):
         return 0 < self.early_stopping_rounds <= stagnant_rounds
 
     def describe(self, collateral: str | None = None) -> tuple[str, ...]:
-        """Describe the task's on-chain parameters in ten sentences, for a user to review before signing.
+        """Describe the task's on-chain parameters in sentences, for a user to review before signing.
 
         Args:
             collateral: The deposit required of each network, with its unit, such as ``500 EURC``, if known.
@@ -242,6 +263,7 @@ class Terms(BaseModel):
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
             "silence in a round that is still open.",
+            self.describe_fault_tolerance(),
             money,
         )
 

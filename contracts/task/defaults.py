@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
-from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
@@ -65,10 +64,6 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
     settings: dict[str, Any] = {
         "adapter": {"method": method},
         "training": {"seed": 1, "schedule": {"shape": "cosine", "restart_warmup_steps": 3}},
-        "early_stopping": {
-            "rounds": DRAFT_EARLY_STOPPING.rounds,
-            "min_improvement": DRAFT_EARLY_STOPPING.min_improvement_micronats / 1e6,
-        },
         "aggregation": {"rule": "weighted_mean"},
     }
     if get_setting(given, "adapter.method", method) in _LORA_METHODS:
@@ -193,7 +188,6 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
             "schedule": {"restart_warmup_steps": None},
         },
         "privacy": {"sample_rate": round(rate, 5), "max_records_per_patient": 8, "vote_clip_nats": 1.0},
-        "early_stopping": None,
         "aggregation": {"rule": "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,

@@ -40,14 +40,15 @@ COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
 _DECIMALS = {
     "tolerance": "tolerance_micronats",
     "terms.tolerance": "terms.tolerance_micronats",
-    "early_stopping.min_improvement": "early_stopping.min_improvement_micronats",
+    "min_improvement": "min_improvement_micronats",
+    "terms.min_improvement": "terms.min_improvement_micronats",
     "aggregation.ridge": "aggregation.ridge_millionths",
     "aggregation.max_norm": "aggregation.max_norm_millionths",
     "aggregation.smoothing": "aggregation.smoothing_millionths",
     "outer_optimiser.momentum": "outer_optimiser.momentum_millionths",
     "outer_optimiser.learning_rate": "outer_optimiser.learning_rate_millionths",
 }
-_OPTIONAL_KEYS = ("early_stopping", "training.epochs", "training.micro_batch_size", "data.max_vote_examples")
+_OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote_examples")
 """TOML has no null, so ``false`` turns these recommendations off."""
 _NOISE_KEYS = ("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier")
 # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
@@ -71,7 +72,7 @@ _COMMENTS = {
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
     "training.epochs": "passes over a hospital's records per round",
     "training.secure_aggregation": "needs three hospitals per network",
-    "early_stopping.min_improvement": "nats by which a round should lower the loss",
+    "min_improvement": "the task stops early once its rounds lower the loss by fewer nats than this",
     "privacy.epsilon": "of the whole task; the noise follows from it",
 }
 _INLINE_TABLES = ("data.stratum_weights",)

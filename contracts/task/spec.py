@@ -25,8 +25,7 @@ from contracts.aggregation.spec import (
 )
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
-from contracts.protocol.early_stopping import EarlyStopping
-from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms, convert_tolerance
+from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms, convert_nats
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
@@ -67,7 +66,8 @@ class TaskSpec(SpecModel):
     privacy: DifferentialPrivacy | None = None
     tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
     """The tolerance that suits this task's loss. It is a default for the terms, which alone are binding."""
-    early_stopping: EarlyStopping | None = None
+    min_improvement_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
+    """Likewise, the default for the improvement below which the task stops early."""
     aggregation: AggregationRule
     outer_optimiser: OuterOptimiser = NoOuterOptimiser()
     compression: Compression = NoCompression()
@@ -165,7 +165,13 @@ class TaskSpec(SpecModel):
     @property
     def default_terms(self) -> dict[str, object]:
         """The fields of the task's on-chain terms, before its creator overrides any."""
-        own = self.model_dump(include={"initial_adapter_digest", "tolerance_micronats"}, exclude_none=True)
+        own = self.model_dump(
+            include={"initial_adapter_digest", "tolerance_micronats", "min_improvement_micronats"},
+            exclude_none=True,
+        )
+        if self.privacy is not None:
+            # The noise in the attested scores would stop the task at random.
+            own["early_stopping_rounds"] = 0
         if limits := list(filter(None, (self.training.schedule.rounds, self.max_rounds))):
             own["rounds"] = min(*limits, MAX_ROUNDS)
         return DEFAULT_TERMS | own | {"spec_digest": self.digest}
@@ -177,7 +183,7 @@ class TaskSpec(SpecModel):
             InvalidTermsError: A term is unknown or invalid, or the privacy budget does not cover the rounds.
         """
         digests = {"spec_digest": self.digest, "initial_adapter_digest": self.initial_adapter_digest}
-        terms = Terms.parse(self.default_terms | convert_tolerance(overrides) | digests)
+        terms = Terms.parse(self.default_terms | convert_nats(overrides) | digests)
         if self.max_rounds is not None and terms.rounds > self.max_rounds:
             raise InvalidTermsError(f"the task's privacy budget covers only {self.max_rounds} rounds")
         return terms

@@ -34,6 +34,7 @@ class RoundResult:
         standings: The result of the vote on each proposal.
         votes_micronats: The scores, by voter and then by proposer.
         improvement_micronats: The median attested improvement; 0 unless the round is final.
+        is_stagnant: Whether the round counts towards early stopping.
         losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none.
         losses_after_nats: The same for `model`.
     """
@@ -44,6 +45,7 @@ class RoundResult:
     standings: Mapping[str, Standing]
     votes_micronats: Mapping[str, Mapping[str, int]]
     improvement_micronats: int
+    is_stagnant: bool
     losses_before_nats: Mapping[str, float]
     losses_after_nats: Mapping[str, float]
 

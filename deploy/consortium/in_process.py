@@ -77,15 +77,15 @@ class InProcessConsortium:
 
     def play(self) -> Iterator[RoundResult]:
         """Yield each round's result, until the last round or until the task's early stopping rule applies."""
-        parent, rule = self._consortium.read_initial_adapter(), self._spec.early_stopping
-        improvements: list[int] = []
+        parent, stagnant_rounds = self._consortium.read_initial_adapter(), 0
         for number in range(1, self._terms.rounds + 1):
             self._progress("rounds", number - 1, self._terms.rounds)
             result = self.play_round(number, parent)
             yield result
             parent = result.model
-            improvements.append(result.improvement_micronats)
-            if rule is not None and rule.should_stop(improvements):
+            if result.phase is not Phase.ABORTED:
+                stagnant_rounds = stagnant_rounds + 1 if result.is_stagnant else 0
+            if self._terms.stops_early(stagnant_rounds):
                 return
 
     def play_round(self, number: int, parent: Parent) -> RoundResult:
@@ -115,6 +115,7 @@ class InProcessConsortium:
         tallies = settlement.tally(proposers, voters, reveals, self._terms.tolerance_micronats)
         phase = settlement.phase_after_tally(tallies, len(proposers), len(names))
         model, model_key, improvement = parent, parent.digest, 0
+        attestations: list[tuple[str, int]] = []
         if phase is Phase.ATTESTING:
             accepted = [
                 ProposalView(entry.node, entry.digest, tally.standing, tally.effect_micronats)
@@ -141,6 +142,9 @@ class InProcessConsortium:
             standings={names[each.node]: each.standing for each in tallies},
             votes_micronats={names[node]: dict(zip(drawn[0], reveals[node], strict=True)) for node in voters},
             improvement_micronats=improvement,
+            is_stagnant=settlement.is_stagnant(
+                attestations, len(voters), self._terms.min_improvement_micronats
+            ),
             losses_before_nats={name: losses[parent.digest] for name, losses in honest.items()},
             losses_after_nats={name: losses[model_key] for name, losses in honest.items()},
         )

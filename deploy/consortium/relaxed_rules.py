@@ -13,7 +13,9 @@ from contracts.task import TaskSpec
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Policy, parse_policy
 
-_NOT_RULES = frozenset({"rounds", "gate", "tasks", "plugins", "peers"})
+_NOT_RULES = frozenset(
+    {"rounds", "early_stopping_rounds", "min_improvement_micronats", "gate", "tasks", "plugins", "peers"}
+)
 """Settings that every consortium chooses: a task's length and treasury, and its approvals and keys."""
 
 

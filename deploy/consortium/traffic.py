@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium.in_process import draw_networks
-from tier_global.node.catch_up import MAX_EARLIER_ROUNDS
 
 
 @dataclass(frozen=True)
@@ -34,19 +33,17 @@ def estimate_traffic(spec: TaskSpec, networks: int, **terms: object) -> int:
 def count_hub_bytes(spec: TaskSpec, rounds: Sequence[RoundRoles]) -> int:
     """Count the bytes of specs, adapters and proposals in both directions, for training and voting.
 
-    As in `tier_global.node.catch_up`, a node rebuilds the parent from the proposals that it has missed if
-    they are the smaller download. Reports and messages are not counted.
+    As in `tier_global.node.lineage`, a node recomputes the rounds that it has missed from their accepted
+    proposals. Reports and messages are not counted.
     """
-    proposal_bytes, parent_bytes = get_proposal_format(spec).file_bytes, spec.parent_manifest.file_bytes
+    proposal_bytes = get_proposal_format(spec).file_bytes
     total = 0
     known_rounds: dict[str, int] = {}
     for index, roles in enumerate(rounds):
         for name in {*roles.proposers, *roles.voters}:
             missed = rounds[known_rounds.get(name, 0) : index]
-            missed_bytes = sum(len(each.accepted) for each in missed) * proposal_bytes
-            can_rebuild = name in known_rounds and len(missed) <= MAX_EARLIER_ROUNDS
-            total += min(missed_bytes, parent_bytes) if can_rebuild else parent_bytes
-            total += 0 if name in known_rounds else len(spec.canonical_bytes())
+            total += sum(len(each.accepted) for each in missed) * proposal_bytes
+            total += 0 if name in known_rounds else len(spec.canonical_bytes()) + spec.manifest.file_bytes
             # A voter moves every proposal once: it uploads its own, and downloads the others.
             total += proposal_bytes * (len(roles.proposers) if name in roles.voters else 1)
             # A voter attests the result, and so has the next parent.

@@ -96,8 +96,7 @@ def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[
     """
     file, named = SampledRows.sample(data.file), parse_assignments(data.columns, "--column")
     task = drafting.draft([file], data.model, model_cache=model_cache, columns=named).expand()
-    # The demo waits for every round, and for the payouts after the last one.
-    task, checked = _check_records(task.update(data={"min_stratum_records": 1}, early_stopping=None), file)
+    task, checked = _check_records(task.update(data={"min_stratum_records": 1}), file)
     # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
     groups = (
         group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)

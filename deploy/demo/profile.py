@@ -45,6 +45,8 @@ DEMO = Profile(
     name="demo",
     draft=_HERE / "icd10_task.json",
     terms={
+        # The demo shows every round that was asked for.
+        "early_stopping_rounds": 0,
         "rounds": 3,
         "proposers": 3,
         "min_seats": 4,

@@ -27,7 +27,6 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
-from orchestrator.tasks.queries import SpecRepository
 
 _INTERVALS_S = {
     "coordinator": 2,
@@ -120,8 +119,6 @@ class Maintenance:
     def _check(self, subject: str, now_unix_s: int) -> str | None:
         with self.database.read() as unit:
             tasks = unit[ProjectionRepository].tasks()
-            stopped = unit[SpecRepository].find_stopped_early(tasks)
-            tasks = [task for task in tasks if task.task not in stopped]
             self._has_active_task = any(task.may_open_rounds for task in tasks)
             if subject == "tokens":
                 return expiry_checks.check_token_expiry(unit, now_unix_s)

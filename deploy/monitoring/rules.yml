@@ -31,6 +31,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Two RPC endpoints disagree about a final block
+      - alert: CollegiumRoundForged
+        expr: collegium_forged_rounds > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A model on chain is not the aggregate of its round; the council must void the round
       - alert: CollegiumEndpointFaulty
         expr: collegium_rpc_endpoint_healthy == 0
         for: 5m

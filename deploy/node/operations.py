@@ -30,7 +30,7 @@ from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address
 from tier_global.cli.doctor import run_node_checks
-from tier_global.cli.hub_link import connect_hub, download_model, open_operator_client
+from tier_global.cli.hub_link import connect_hub, download_model, open_operator_client, verify_model
 from tier_global.cli.membership import Member
 from tier_global.cli.withdrawal import report_withdrawal
 from tier_global.keys import create_key, read_key
@@ -253,8 +253,11 @@ class Node:
     def fetch_model(self, task: int, folder: Path, progress: Callable[[str], None]) -> dict[str, object]:
         """Download a task's spec and latest final adapter, verified against the digests on chain."""
         state = connect_chain(self.config).task(task)
+        hub = connect_hub(self.config)
+        progress("comparing the rounds' aggregates with the chain")
+        verify_model(self.config, hub, task, state)
         progress(f"downloading the adapter {state.parent_digest}")
-        download_model(connect_hub(self.config), state, folder)
+        download_model(hub, state, folder)
         return {"digest": state.parent_digest, "rounds_played": state.rounds_played, "is_over": state.is_over}
 
     def report_withdrawal(self, notice: WithdrawalNotice, task: int | None) -> WithdrawalResponse:

@@ -1,4 +1,4 @@
-"""Print a task's rounds as they happen, until the task ends or stops early."""
+"""Print a task's rounds as they happen, until the task ends."""
 
 import argparse
 import sys
@@ -32,7 +32,7 @@ def follow(hub: collegium.Client, task: int) -> None:
     state = hub.task(task)
     for number in range(1, state.rounds_closed + 1):
         print_result(hub, task, number)
-    if state.ended_unix_s is not None or state.early_stop:
+    if state.ended_unix_s is not None:
         return
 
     print(f"waiting for round {state.rounds_closed + 1}")
@@ -46,9 +46,6 @@ def follow(hub: collegium.Client, task: int) -> None:
                 continue
             if event.kind == "round.closed":
                 print_result(hub, task, event.round)
-                current = hub.task(task)
-                if current.early_stop and current.rounds_closed == event.round:
-                    return
             elif event.kind == "round.phase" and event.facts["deadline_unix_s"]:  # 0 once the round closes
                 print(f"round {event.round}: {event.facts['phase']}")
 

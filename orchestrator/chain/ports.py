@@ -85,6 +85,13 @@ class Advance:
 
 
 @dataclass(frozen=True)
+class Expire:
+    """Ends a task that has played no round for too long, which frees its money."""
+
+    task: int
+
+
+@dataclass(frozen=True)
 class BookRound:
     """Records a task's next closed round in the treasury and collects its fines."""
 
@@ -196,7 +203,14 @@ NodeMessageCall = RelayApproval | RelayRevocation | RelayRotation
 RoundMessageCall = RelayProposal | RelayOpening | RelayCommit | RelayReveal | RelayAttestation
 TreasuryCall = BookRound | Claim | Withdraw | Refund
 Call = (
-    ExecuteAction | AnchorEpoch | RequestRound | Advance | TreasuryCall | NodeMessageCall | RoundMessageCall
+    ExecuteAction
+    | AnchorEpoch
+    | RequestRound
+    | Advance
+    | Expire
+    | TreasuryCall
+    | NodeMessageCall
+    | RoundMessageCall
 )
 
 
@@ -308,6 +322,7 @@ CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
     AnchorEpoch: ("anchor", "Anchors", "anchor"),
     RequestRound: ("request_round", "Rounds", "requestRound"),
     Advance: ("advance", "Rounds", "advance"),
+    Expire: ("expire", "Tasks", "expire"),
     BookRound: ("book", "Treasury", "book"),
     Claim: ("claim", "Treasury", "claim"),
     Withdraw: ("withdraw", "Treasury", "withdraw"),

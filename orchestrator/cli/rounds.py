@@ -20,7 +20,7 @@ app = CommandGroup(
 )
 
 TaskFilter = Annotated[int | None, typer.Option(min=1, help="Filter by task ID.")]
-_ENDED_STATUSES = ("finished", "cancelled", "stopped_early")
+_ENDED_STATUSES = ("finished", "cancelled")
 
 
 @app.result_command("points")
@@ -86,8 +86,12 @@ def _wait_for_rounds(
                 last_phase[each.round] = each.phase
                 print_status(_format_round(each))
         closed = [each for each in watched if each.phase.closed]
+        state = api.task(task)
+        if state.forged_round and state.forged_round <= (round_number or state.forged_round):
+            message = f"the model of round {state.forged_round} is forged; the council must void that round"
+            raise CommandError(message, code="aggregate_mismatch", exit_code=ExitCode.FAILED)
         # A task that is cancelled or stops early ends before its last round.
-        is_over = bool(closed) if round_number is not None else api.task(task).status in _ENDED_STATUSES
+        is_over = bool(closed) if round_number is not None else state.status in _ENDED_STATUSES
         if is_over:
             return closed
     raise timeout_error(f"the rounds of task {task}", timeout_s)

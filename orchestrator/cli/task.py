@@ -24,6 +24,7 @@ def list_tasks(api: Hub) -> CommandResult:
         lambda each: (
             f"{each.task}  {each.name or '-'}: {each.status}, {each.rounds_played} of {each.terms.rounds} "
             f"rounds, {len(each.approved)} nodes approve"
+            + (f"; halted, because round {each.forged_round} is forged" if each.forged_round else "")
         ),
         "no tasks found",
     )

@@ -8,7 +8,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
-from contracts.protocol.settlement import compute_payout
+from contracts.protocol.settlement import compute_payout, count_tolerated_dishonest
 from contracts.task.proposal import get_proposal_format
 from contracts.task.tags import get_tags
 from orchestrator.dashboard.assets import asset_url
@@ -46,6 +46,7 @@ def _environment(language: Language) -> Environment:
     )
     environment.globals.update(
         get_tags=get_tags,
+        count_tolerated_dishonest=count_tolerated_dishonest,
         t=get_translator(language),
         asset=asset_url,
         proposal_format=get_proposal_format,

@@ -11,6 +11,8 @@ LIMITS: dict[CardLimitation, str] = {
     "no_clinical_validation": "Scores show a proposal's effect on the voters' own records. They are not a "
     "clinical validation.",
     "no_differential_privacy": "The task has no differential privacy, so the model may reveal records.",
+    "aggregates_unchecked": "The hub has not recomputed every round of this model. Check it with "
+    "`collegium verify`.",
     "reports_missing": "The last report of a network that trained this model cannot be read.",
     "not_evaluated": "No evaluation of this model is recorded.",
     "no_results_by_stratum": "No results by stratum are recorded for this model.",

@@ -53,14 +53,17 @@ class EvaluationRepository(Repository):
             first_and_last_only: Return only the initial adapter's point and the newest one.
         """
         record, found = EvaluationRecord, {task.task: list[EvaluationRecord]() for task in tasks}
-        is_model = select(LABELS.c.key).filter_by(label=Label.MODEL, value=record.digest).exists()
+        is_final, is_voided = (
+            select(LABELS.c.key).filter_by(label=label, value=record.digest).exists()
+            for label in (Label.MODEL, Label.VOIDED)
+        )
         is_first = tuple_(record.task, record.digest).in_(
             [(each.task, each.terms.initial_adapter_digest) for each in tasks]
         )
         wanted = (
             record.task.in_(found),
             record.correct.is_not(None),
-            is_model & (record.round > 0) | is_first,
+            is_final & ~is_voided & (record.round > 0) | is_first,
         )
         query = select(record).where(*wanted).order_by(record.round, record.records, record.name)
         if first_and_last_only:

@@ -28,7 +28,10 @@ Compared = Annotated[Digest, Query(description="an adapter's digest; an initial 
 def list_models(
     services: ServicesDep, _: Caller, paging: PagingDep, task: Task = None
 ) -> ListPage[ModelResponse]:
-    """List the models of final rounds, newest first. Download a model as an artifact, by its digest."""
+    """List the models of final rounds, newest first. Download a model as an artifact, by its digest.
+
+    Voided and forged models, and those built on them, are left out.
+    """
     listing = Listing(f"models of {task}", (int, int))
     with services.database.read() as unit:
         return listing.to_response(list_newest_models(unit, task, paging.after(listing), paging.limit))
@@ -41,18 +44,23 @@ def get_model_comparison(a: Compared, b: Compared, services: ServicesDep, _: Cal
         return compare_models(unit, a, b)
 
 
-@router.get("/{digest}", responses={422: {}})
-def get_model(digest: ModelInPath, services: ServicesDep, _: Caller) -> ModelCardResponse:
+@router.get("/{digest}", responses={409: {}, 422: {}})
+def get_model(digest: ModelInPath, services: ServicesDep, _: Caller, task: Task = None) -> ModelCardResponse:
     """Get a model's card: base model, lineage, each network's contribution, and evaluation results."""
     with services.database.read() as unit:
-        return build_model_card(unit, services[ArtifactService].store, digest)
+        return build_model_card(unit, services[ArtifactService].store, digest, task)
 
 
 @router.get(
     "/{digest}/card",
     response_class=PlainTextResponse,
-    responses={200: {"content": {_MARKDOWN: {"schema": {"type": "string"}, "example": "# Model 0x9f86…"}}}},
+    responses={
+        200: {"content": {_MARKDOWN: {"schema": {"type": "string"}, "example": "# Model 0x9f86…"}}},
+        409: {},
+    },
 )
-def get_model_card(digest: ModelInPath, services: ServicesDep, caller: Caller) -> PlainTextResponse:
+def get_model_card(
+    digest: ModelInPath, services: ServicesDep, caller: Caller, task: Task = None
+) -> PlainTextResponse:
     """Get a model's card as a Markdown document."""
-    return PlainTextResponse(render_markdown(get_model(digest, services, caller)), media_type=_MARKDOWN)
+    return PlainTextResponse(render_markdown(get_model(digest, services, caller, task)), media_type=_MARKDOWN)

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 
-from collegium.web.errors import NotFoundError
+from collegium.web.errors import ConflictError, NotFoundError
 from collegium.web.keyset import Key, Page
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import (
@@ -30,6 +30,7 @@ from orchestrator.chain.projection.state import ProposalState, RoundState
 from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository
+from orchestrator.rounds.aggregates.queries import AggregateRepository
 from orchestrator.rounds.communication.queries import load_communication
 from orchestrator.rounds.reports import read_report
 
@@ -37,7 +38,7 @@ from orchestrator.rounds.reports import read_report
 def list_newest_models(
     unit: UnitOfWork, task: int | None, after: Key | None, limit: int
 ) -> Page[ModelResponse]:
-    """Return one page of models, newest first.
+    """Return one page of usable models, newest first.
 
     Args:
         unit: Database transaction.
@@ -45,7 +46,13 @@ def list_newest_models(
         after: Pagination key `(task, round)` to start after.
         limit: Page size.
     """
-    found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
+    found: list[RoundState] = []
+    while len(found) <= limit:
+        page = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
+        found += filter(unit[AggregateRepository].is_usable, page)
+        if len(page) <= limit:
+            break
+        after = (page[-1].task, page[-1].round)
     return Page.from_rows(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
@@ -54,6 +61,7 @@ def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelRespons
 
     Raises:
         NotFoundError: A digest is not the result of a final round.
+        ConflictError: A model is voided or forged.
     """
     states = sorted(
         (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
@@ -73,25 +81,30 @@ def compare_models(unit: UnitOfWork, a: str, b: str) -> ComparisonResponse:
     return ComparisonResponse.between(evaluations.list_results(a), evaluations.list_results(b))
 
 
-def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
+def build_model_card(
+    unit: UnitOfWork, artifacts: ArtifactStore, digest: str, task: int | None = None
+) -> ModelCardResponse:
     """Build the card of a model from the chain, its task spec and the networks' reports.
 
     Args:
         unit: Database transaction.
         artifacts: Store that holds the spec and the reports; one report per network is read.
         digest: The model's adapter digest.
+        task: The task to describe, if several produced this model. Default: the first.
 
     Raises:
         NotFoundError: No final round produced this model.
+        ConflictError: The model is voided or forged.
         UnprocessableError: The task spec is not stored.
     """
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
-    state = _final_round(unit, digest)
+    state = _final_round(unit, digest, task)
     terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
     spec = load_spec(artifacts, terms.spec_digest)
     history, results = evaluations.list_for_card(state.task, state.round, digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
+    unchecked = unit[AggregateRepository].list_unchecked(ancestors)
     return ModelCardResponse(
         model=_model_views(
             unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
@@ -113,7 +126,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
                     round=each.round,
                     digest=each.aggregate_digest or "",
                     proposed=len(each.proposals),
-                    accepted=len(_accepted(each)),
+                    accepted=len(each.accepted),
                 )
                 for each in ancestors
             ),
@@ -121,7 +134,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
         contributions=tuple(
             ContributionResponse.from_source(proposal, round=each.round, node_name=names.get(proposal.node))
             for each in ancestors
-            for proposal in _accepted(each)
+            for proposal in each.accepted
         ),
         networks=networks,
         evaluations=history,
@@ -131,14 +144,31 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
         if spec.privacy is None
         else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),
         privacy_spent=tuple(load_privacy_spent(unit, state.task)),
-        limits=tuple(_limits(networks, results, is_private=spec.privacy is not None)),
+        limits=tuple(
+            _limits(networks, results, is_private=spec.privacy is not None, is_checked=not unchecked)
+        ),
     )
 
 
-def _final_round(unit: UnitOfWork, digest: str) -> RoundState:
-    if (state := unit[ProjectionRepository].find_final_round(digest)) is None:
+def _final_round(unit: UnitOfWork, digest: str, task: int | None = None) -> RoundState:
+    found = [
+        each for each in unit[ProjectionRepository].find_final_rounds(digest) if task in (None, each.task)
+    ]
+    if not found:
         raise NotFoundError(f"no final round ended with the model {digest[:80]}")
-    return state
+    if usable := next(filter(unit[AggregateRepository].is_usable, found), None):
+        return usable
+    state = found[-1]
+    if state.is_voided:
+        raise ConflictError(
+            f"do not use this model: the council voided round {state.round} of task {state.task}",
+            code="round_voided",
+        )
+    raise ConflictError(
+        f"do not use this model: round {unit[AggregateRepository].forged_rounds[state.task]} of task "
+        f"{state.task} did not end with the aggregate of its accepted proposals",
+        code="aggregate_mismatch",
+    )
 
 
 def _contributors(
@@ -163,22 +193,24 @@ def _contributors(
 
 
 def _limits(
-    networks: Sequence[ContributorResponse], results: Sequence[ResultsResponse], *, is_private: bool
+    networks: Sequence[ContributorResponse],
+    results: Sequence[ResultsResponse],
+    *,
+    is_private: bool,
+    is_checked: bool,
 ) -> Iterator[CardLimitation]:
     yield "reports_unchecked"
     if results:
         yield "evaluated_by_admin"
     yield "no_clinical_validation"
+    if not is_checked:
+        yield "aggregates_unchecked"
     if not is_private:
         yield "no_differential_privacy"
     if any(each.rounds_accepted and each.report is None for each in networks):
         yield "reports_missing"
     if not any(each.strata for each in results):
         yield "no_results_by_stratum" if results else "not_evaluated"
-
-
-def _accepted(state: RoundState) -> list[ProposalState]:
-    return [proposal for proposal in state.proposals if proposal.standing is Standing.ACCEPTED]
 
 
 def _model_views(
@@ -199,7 +231,7 @@ def _model_views(
             finished_unix_s=state.closed_unix_s,
             is_latest=tasks[state.task].parent_digest == state.aggregate_digest,
             trained_by=[
-                NetworkResponse.from_source(each, node_name=names.get(each.node)) for each in _accepted(state)
+                NetworkResponse.from_source(each, node_name=names.get(each.node)) for each in state.accepted
             ],
             evaluation=evaluations.get(state.aggregate_digest or ""),
         )

@@ -7,8 +7,8 @@ from contracts.api.tasks import ImprovementResponse, TaskResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
+from orchestrator.rounds.aggregates.queries import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.tasks.rules import derive_task_status, find_early_stop
 
 
 def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
@@ -19,8 +19,8 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
             task,
             **vars(summaries[task.terms.spec_digest]),
             final=unit[ProjectionRepository].is_final(task),
-            status=derive_task_status(task, summaries[task.terms.spec_digest].early_stopping),
-            early_stop=find_early_stop(task, summaries[task.terms.spec_digest].early_stopping),
+            status=task.status,
+            forged_round=unit[AggregateRepository].forged_rounds.get(task.task),
             spec_digest=task.terms.spec_digest,
             open_round=task.rounds_requested if task.has_open_round else None,
             treasury=task.treasury if task.terms.has_money else None,
@@ -30,7 +30,7 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
 
 
 def build_task_response(unit: UnitOfWork, task: TaskState) -> TaskResponse:
-    """Build a task's API response from its on-chain state and its stored name, purpose and stopping rule."""
+    """Build a task's API response from its on-chain state and its stored name and purpose."""
     return build_task_responses(unit, [task])[0]
 
 

@@ -18,8 +18,6 @@ class SpecMetadata(Record):
     requested_nodes: Mapped[list[str]] = mapped_column(JSON, default_factory=list)
     source_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
     """The model that the initial adapter was extracted from, if its digest differs."""
-    early_stopping: Mapped[dict[str, int] | None] = mapped_column(JSON(none_as_null=True), default=None)
-    """A copy of the spec's section, so that a task's status does not depend on the artifact store."""
     task_template: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
     plugin_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
 

@@ -33,6 +33,7 @@ from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
+from orchestrator.rounds.aggregates.queries import announce_forged_rounds
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerRuns
 from orchestrator.settings import Settings
@@ -177,9 +178,9 @@ class Worker:
         return has_queued
 
     def _decide(self) -> bool:
+        announce_forged_rounds(self.outbox.database, self.outbox.clock)
         self.anchoring.run_once()
         queue_executable_actions(self.outbox.database, self.outbox.clock)
-        # The reconciler needs the specs' early stopping rules.
         if self.artifacts is not None:
             index_new_specs(self.outbox.database, self.artifacts)
         decided = self.reconciler.run_once()

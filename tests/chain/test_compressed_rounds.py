@@ -24,6 +24,8 @@ from contracts.job import Job, JobFiles
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import BROKEN_SCORE
 from contracts.protocol.phase import Phase
+from contracts.task import TaskSpec
+from contracts.task.parent import open_parent
 from contracts.task.proposal import get_proposal_format
 from orchestrator.identity.tokens import TokenService
 from tests.chain.hub_on_anvil import Hub, hub_on
@@ -75,7 +77,7 @@ class Inner:
     def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
         trained: dict[str, Any] = {
             name: x + self._random.random(x.shape, np.float32) * (TARGET[name] - x)
-            for name, x in MANIFEST.decode(files[job.parent_digest].read_bytes()).items()
+            for name, x in open_parent(job.spec, job.parent_digest, files[job.parent_digest]).adapter.items()
         }
         return TrainingResult(adapter=MANIFEST.encode(trained), report=b"{}")
 
@@ -90,15 +92,15 @@ class Inner:
 class Consortium:
     """Three networks that all propose and vote; the test passes their messages to the hub."""
 
-    def __init__(self, hub: Hub, url: str, folder: Path) -> None:
+    def __init__(self, hub: Hub, url: str, folder: Path, spec: TaskSpec = SPEC, rounds: int = 2) -> None:
         self.hub, self.world, self.url, self.folder = hub, hub.world, url, folder
         self.api = HttpHub(url, TokenService(hub.database, hub.clock).issue("coordinator", "coordinator"))
         self.inner = Inner()
         self.fetched_bytes: Counter[tuple[int, str]] = Counter()
         terms = {
-            "spec_digest": self.store(SPEC.canonical_bytes()),
+            "spec_digest": self.store(spec.canonical_bytes()),
             "initial_adapter_digest": self.store(INITIAL_ADAPTER),
-            "rounds": 2,
+            "rounds": rounds,
             "min_seats": 3,
         }
         self.world.execute_action(CreateTask(terms=DEFAULT_TERMS.model_copy(update=terms)))
@@ -112,7 +114,7 @@ class Consortium:
         HttpStore(self.url, self.hub.tokens["admin"]).upload(digest, self.world.artifact_path(digest))
         return digest
 
-    def ask(self, address: str, kind: Any, number: int) -> Any:
+    def send(self, address: str, kind: Any, number: int) -> Any:
         """Return the reply of a newly started node."""
         world, folder = self.world, self.folder / address
         grant = {} if kind is RevealRequest else {"grant": self.api.grant(TASK, number, address)}
@@ -120,7 +122,11 @@ class Consortium:
         chain, store = JsonRpcChainView(world.anvil.rpc_url, world.deployment), partial(HttpStore, self.url)
         with NodeDatabase(folder / "node.sqlite") as database:
             node = Node(signer, chain, self.inner, store, database, folder, SystemClock())
-            reply = node.handle(kind(task=TASK, round=number, **grant))
+            return node.handle(kind(task=TASK, round=number, **grant))
+
+    def ask(self, address: str, kind: Any, number: int) -> Any:
+        """Like ``send``, but the node must not refuse."""
+        reply = self.send(address, kind, number)
         assert not isinstance(reply, RefusalReply), reply
         if isinstance(reply, WorkReply):
             self.fetched_bytes[number, address] += reply.fetched_bytes
@@ -139,7 +145,7 @@ class Consortium:
         self.await_phase(number, phase)
         return [self.ask(node, kind, number) for node in self.world.nodes]
 
-    def play(self, number: int) -> None:
+    def vote(self, number: int) -> None:
         for reply in self.ask_all(TrainRequest, number, Phase.TRAINING):
             assert self.ask(reply.opening.node, TrainRequest, number).opening == reply.opening
             self.api.propose(reply.proposal, reply.signature, reply.opening)
@@ -147,6 +153,9 @@ class Consortium:
             self.api.commit(reply.commit, reply.signature)
         for reply in self.ask_all(RevealRequest, number, Phase.REVEALING):
             self.api.reveal(reply.reveal)
+
+    def play(self, number: int) -> None:
+        self.vote(number)
         for reply in self.ask_all(AttestRequest, number, Phase.ATTESTING):
             assert reply.attestation.score_micronats > 0
             self.api.attest(reply.attestation, reply.signature)
@@ -195,18 +204,22 @@ def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium
     assert result.exit_code == 0, result.output
 
 
-def test_node_without_the_parent_takes_the_smaller_download(consortium: Consortium) -> None:
+def test_node_without_the_parent_recomputes_it(consortium: Consortium) -> None:
     consortium.play(1)
     behind, newcomer, _ = consortium.world.nodes
     for file in (consortium.folder / behind / "rounds/1-1/files").iterdir():
         if file.name not in (SPEC.digest, SPEC.initial_adapter_digest):
             file.unlink()
-    shutil.rmtree(consortium.folder / newcomer / "rounds")
+    (consortium.folder / behind / "node.sqlite").unlink()
+    shutil.rmtree(consortium.folder / newcomer)
 
     consortium.ask_all(TrainRequest, 2, Phase.TRAINING)
 
     assert consortium.fetched_bytes[2, behind] == 3 * PROPOSAL_BYTES
-    assert consortium.fetched_bytes[2, newcomer] == len(SPEC.canonical_bytes()) + len(INITIAL_ADAPTER)
+    assert (
+        consortium.fetched_bytes[2, newcomer]
+        == len(SPEC.canonical_bytes()) + len(INITIAL_ADAPTER) + 3 * PROPOSAL_BYTES
+    )
 
 
 def test_hub_refuses_malformed_and_uncompressed_proposals(consortium: Consortium) -> None:

@@ -15,7 +15,7 @@ from collegium.client.api import Client
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
 from contracts.protocol.signatures import derive_address
-from contracts.protocol.terms import DAY_S, Terms, convert_tolerance
+from contracts.protocol.terms import DAY_S, Terms, convert_nats
 from orchestrator.worker.retention import is_referenced
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
@@ -217,7 +217,7 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
 def test_commands_in_the_council_guide_work(world: World) -> None:
     page = (REPOSITORY / "docs/how-to/council.md").read_text()
     digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "initial_adapter_digest"})
-    terms = Terms.parse(convert_tolerance(json.loads(page.split("```json")[1].split("```")[0])) | digests)
+    terms = Terms.parse(convert_nats(json.loads(page.split("```json")[1].split("```")[0])) | digests)
     terms.require_creatable(min_phase_s=600, now_unix_s=0)
     task = world.create_task()
     for name, there in (("a", "member.key"), ("b", "other-member.key"), ("payer", "payer.key")):

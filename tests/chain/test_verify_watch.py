@@ -31,7 +31,7 @@ from collegium.verify.watch.webhook import Webhook
 from contracts.adapter.manifest import Buffer
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.events import Approved
-from contracts.protocol.governance_actions import CreateTask, Pause
+from contracts.protocol.governance_actions import CreateTask, Pause, VoidRound
 from contracts.protocol.signatures import derive_address
 from tests.chain.anvil import RICH_KEYS, running_anvil
 from tests.chain.driver import COUNCIL_LINE, ChainDriver, RoundScript
@@ -175,6 +175,23 @@ def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wro
     result = count("--round 3")
     assert result.exit_code == 1
     assert re.search(r"WRONG: .*round 2 .*\bwrong\b", result.stdout)
+
+
+@pytest.mark.parametrize("saw_forgery", [True, False])
+def test_signing_resumes_after_a_forged_round_is_voided(driver: ChainDriver, saw_forgery: bool) -> None:
+    play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
+    if saw_forgery:
+        assert check(driver) == ["wrong"]
+    driver.execute_action(VoidRound(task=TASK, round=2))
+    play(driver)
+
+    assert check(driver) == ["ok"] * saw_forgery
+    assert [(each.round, each.result) for each in signed()] == [
+        (1, "ok"),
+        *[(2, "wrong")] * saw_forgery,
+        (3, "ok"),
+    ]
+    assert [count(f"--round {number}").exit_code for number in (2, 3)] == [1, 0]
 
 
 def test_forged_second_close_after_a_wrong_round_is_not_signed(driver: ChainDriver) -> None:

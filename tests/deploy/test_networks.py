@@ -145,7 +145,7 @@ def run_task(deployed: Consortium, task: int) -> list[Any]:
 
     def is_over() -> bool:
         state = deployed.request("GET", path).json()
-        return bool(state["rounds_played"] == state["terms"]["rounds"] or state.get("early_stop"))
+        return bool(state["rounds_played"] == state["terms"]["rounds"] or state.get("is_stopped_early"))
 
     until(is_over, TASK_TIMEOUT_S, "the last round")
     rounds: list[Any] = deployed.request("GET", f"{path}/rounds").json()["items"]

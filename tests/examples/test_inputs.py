@@ -112,7 +112,7 @@ def test_the_test_set_shares_no_group_with_the_rest() -> None:
 
 def test_traffic_counts_votes_and_parents_that_a_node_lacks() -> None:
     spec = task_spec()
-    # The voter computes the second parent itself, but the proposer downloads it.
+    # The voter computes the second parent itself, and the proposer from the accepted proposal.
     files = 2 + 2 + 1 + 2
     expected = files * get_proposal_format(spec).file_bytes + 2 * len(spec.canonical_bytes())
     assert count_hub_bytes(spec, [RoundRoles(["a"], ["b"], ["a"])] * 2) == expected

@@ -10,8 +10,8 @@ def build_adapters(job: Job, files: JobFiles) -> dict[str, bytes]:
     spec, data = job.spec, files[job.parent_digest].read_bytes()
     parent = extract_adapter(spec, data)
     proposals = {digest: open_proposal(spec, parent, files[digest]) for digest in job.proposal_digests}
-    return {"parent": data} | {
-        name: files[each].read_bytes()
+    return {"parent": spec.manifest.encode(parent)} | {
+        name: spec.manifest.encode(extract_adapter(spec, files[each].read_bytes()))
         if isinstance(each, str)
         else b"".join(each.iter_chunks(spec, parent, proposals))
         for name, each in job.candidates.items()

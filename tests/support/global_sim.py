@@ -24,7 +24,7 @@ from safetensors.numpy import load
 from collegium.client.errors import HubRejectedError
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
-from contracts.api.rounds import RoundResponse
+from contracts.api.rounds import AggregateChecksResponse, RoundResponse
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.protocol import settlement
@@ -147,6 +147,8 @@ class SimRound:
     """Owner by contract wallet."""
     spec: TaskSpec = SPEC
     rounds_played: int = 0
+    earlier: dict[int, RoundView] = field(default_factory=dict)
+    """The closed rounds before ``ROUND``."""
     tolerance_micronats: int = 100_000
     results: tuple[settlement.Result, ...] = ()
     parent_digest: str = sha256_digest(INITIAL_ADAPTER)
@@ -227,6 +229,8 @@ class SimRound:
     # ChainView
 
     def round(self, task: int, round_number: int) -> RoundView:
+        if round_number in self.earlier:
+            return self.earlier[round_number]
         assert (task, round_number) == (TASK, ROUND)
         return RoundView(
             phase=self.phase,
@@ -344,6 +348,7 @@ class SimHub:
         """The openings that the hub holds, and submits for the nodes."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
         self.communication: dict[str, Communication] = {}
+        self.aggregates: dict[int, str] = {}
         self.grants = chain.grants
         self._numbers = count()
 
@@ -411,6 +416,12 @@ class SimHub:
 
     def report_communication(self, task: int, round_number: int, node: str, report: Communication) -> None:
         self.communication[node] = report
+
+    def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
+        self.aggregates[round_number] = digest
+
+    def aggregate_checks(self, task: int) -> AggregateChecksResponse:
+        return AggregateChecksResponse(forged_round=None, unchecked_rounds=())
 
     def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:
         if self.chain.phase is not phase:

@@ -130,6 +130,10 @@ class HubDouble:
                     return 200, build_round_response(*key, self.chain.round(*key)).model_dump_json().encode()
                 case "PUT", ["tasks", _, "rounds", _, "absences" | "communication", _]:
                     return 200, b'{"items": []}'
+                case "PUT", ["tasks", _, "rounds", _, "aggregate"]:
+                    return 204, b""
+                case "GET", ["tasks", _, "aggregate-checks"]:
+                    return 200, b'{"forged_round": null, "unchecked_rounds": []}'
                 case "POST", ["tasks", _, "rounds", _, "grants"]:
                     return 201, json.dumps({"secret": _GRANT}).encode()
                 case "POST", ["tasks", _, "rounds", _, kind] | ["tasks" | "nodes", _, kind]:

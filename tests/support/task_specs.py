@@ -57,7 +57,7 @@ def to_tabular(spec: TaskSpec) -> TaskSpec:
         data={"kind": "tabular-classification", **data},
         example=None,
         tolerance_micronats=35_000,
-        early_stopping={"rounds": 2, "min_improvement_micronats": 1400},
+        min_improvement_micronats=1400,
         aggregation={"rule": "mean"},
     )
 

@@ -3,6 +3,7 @@
 import json
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from collegium.client.api import Client
 from collegium.system.files import atomic_write, atomic_writer
@@ -18,7 +19,15 @@ from contracts.task.peft_config import (
 )
 from tier_global.cli.sign_in import sign_in
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport, load_signing_key, read_deployment
+from tier_global.node.factory import (
+    build_hub_transport,
+    connect_chain,
+    load_signing_key,
+    open_node_database,
+    read_deployment,
+)
+from tier_global.node.lineage import Lineage
+from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.hub_client import HttpHub
 
 _CHUNK_BYTES = 1 << 20
@@ -43,6 +52,19 @@ def request_token(config: NodeConfig) -> str:
     """
     key = load_signing_key(config)
     return sign_in(config.hub_url, config.address, read_deployment(config), key, build_hub_transport(config))
+
+
+def verify_model(config: NodeConfig, hub: HttpHub, task: int, state: TaskView) -> None:
+    """Check that a task's latest model descends from true aggregates, recomputing those that the node missed.
+
+    Raises:
+        AggregateMismatchError: It does not.
+        HubError: A file cannot be downloaded.
+        ChainUnavailableError: The chain cannot be read.
+    """
+    with open_node_database(config) as database, TemporaryDirectory(dir=config.state_folder) as scratch:
+        files, lineage = RoundFiles(Path(scratch), hub), Lineage(task, connect_chain(config), database)
+        lineage.verify(files, files.spec(state.terms.spec_digest), state.parent_digest, state.rounds_closed)
 
 
 def download_model(hub: HttpHub, task: TaskView, folder: Path) -> tuple[Path, Path]:

@@ -142,6 +142,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
             f"allowed: {', '.join(node_status.allowed_bundles)}"
             for refused in node_status.refused_bundles
         ),
+        *(f"ALERT ({alert.code}): {alert.message}" for alert in node_status.alerts or ()),
     ]
     print_result(node_status.model_dump(mode="json"), "\n".join(lines), as_json)
 

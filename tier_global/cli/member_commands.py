@@ -171,7 +171,7 @@ def fetch(
 ) -> CommandResult:
     """Download a task's spec and latest adapter, verify them against the chain, and export it for PEFT."""
     from collegium.http.ca_bundle import load_ssl_context
-    from tier_global.cli.hub_link import connect_hub, download_model
+    from tier_global.cli.hub_link import connect_hub, download_model, verify_model
     from tier_global.cli.settings import settings_as_owner
     from tier_global.node.factory import connect_chain
 
@@ -180,6 +180,7 @@ def fetch(
         # Both calls load and cache the certificates named in the settings, which root must not read.
         hub = connect_hub(settings)
         load_ssl_context()
+        verify_model(settings, hub, task, state)
     if state.parent_digest == state.terms.initial_adapter_digest:
         text = f"no round of task {task} is final yet ({state.rounds_played} played); try again later"
         raise ConflictError(text, "no_model")

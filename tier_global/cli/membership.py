@@ -68,11 +68,6 @@ class TaskReview:
         if self.spec.purpose is not None:
             lines.append(f"Purpose, as stated by its author: {sanitize_line(self.spec.purpose)}")
         lines += [f"{number:2}. {sentence}" for number, sentence in enumerate(sentences, start=1)]
-        if rule := self.spec.early_stopping:
-            lines.append(
-                f"The task stops early after {rule.rounds} consecutive round(s) that each lower the "
-                f"validation loss by less than {rule.min_improvement_micronats:,} micronats."
-            )
         if funding:
             lines += [
                 f"The pool holds {funding.pool:,} base units of the token {funding.token}.",

@@ -1,4 +1,4 @@
-"""Keeps a round's parent adapter and its aggregate available in the hub's artifact store."""
+"""Computes aggregates for the hub, which stores them and compares them with the chain's."""
 
 import logging
 from pathlib import Path
@@ -6,10 +6,13 @@ from pathlib import Path
 from collegium.client.errors import HubError
 from collegium.system.clock import Clock
 from collegium.system.retry import Backoff
+from contracts.api.lineage import hash_aggregate_inputs
 from contracts.api.rounds import ProposalResponse, RoundResponse
-from contracts.errors import ProtocolError
+from contracts.digests import ZERO_DIGEST
+from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.protocol.phase import Phase
-from tier_global.rounds.files import RoundFiles
+from tier_global.errors import AggregateMismatchError
+from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 from tier_global.rounds.hub_client import Hub
 from tier_global.rounds.scoring import write_next_parent
 
@@ -36,6 +39,8 @@ class AggregatePublisher:
         self._aggregated_proposals: list[ProposalResponse] = []
         """The proposals in the current aggregate; a chain reorganisation may change them."""
         self._unstored: list[str] = []
+        self._computed: dict[str, str] = {}
+        """Aggregates by the hash of their inputs, so that a retry does not compute them again."""
 
     def recheck_parent(self) -> None:
         """Make the next ``store`` call recheck that the hub has the adapter that the round started from.
@@ -47,18 +52,22 @@ class AggregatePublisher:
     def store(self, view: RoundResponse) -> bool:
         """Aggregate the accepted proposals once the votes are counted, and upload the result to the hub.
 
-        If the hub lacks the round's parent adapter, that is recomputed from earlier rounds and uploaded too.
-        Each file is uploaded once. Errors are logged, not raised, so that an unavailable store does not keep
-        nodes from replying.
+        Earlier aggregates that the hub has not checked are recomputed first, and so is a parent that it
+        lacks. Each file is uploaded once. The hub's errors are logged, not raised, so that an unavailable
+        store does not keep nodes from replying.
 
         Returns:
             False if a later call should retry. True otherwise, even if the aggregate cannot be computed.
+
+        Raises:
+            AggregateMismatchError: The round descends from a forged model.
         """
         if not self._failures.is_ready(None):
             return False
         is_tallied = view.phase in (Phase.ATTESTING, Phase.FINAL)
         try:
             if self._parent_digest != view.parent_digest:
+                self._check_earlier_rounds(view)
                 self._ensure_parent(view)
                 self._parent_digest = view.parent_digest
             if is_tallied and self._aggregated_proposals != _accepted(view):
@@ -79,12 +88,32 @@ class AggregatePublisher:
             )
         return True
 
+    def _check_earlier_rounds(self, view: RoundResponse) -> None:
+        """Recompute the rounds that became final without a coordinator, and stop at a forged one."""
+        if view.round == 1:
+            return
+        checks = self._hub.aggregate_checks(view.task)
+        if checks.forged_round is not None and checks.forged_round < view.round:
+            raise AggregateMismatchError(view.task, checks.forged_round)
+        for number in (each for each in checks.unchecked_rounds if each < view.round):
+            final = self._hub.round(view.task, number)
+            try:
+                if self._aggregate(final) != final.aggregate_digest:
+                    raise AggregateMismatchError(view.task, number)
+            except InvalidAdapterError as error:
+                raise AggregateMismatchError(view.task, number) from error
+            except RoundFileMissingError as error:
+                # Nodes that attested the round have checked it, and need none of its files.
+                log.warning("round %d stays unchecked: %s", number, error)
+
     def _ensure_parent(self, view: RoundResponse) -> None:
         """Rebuild the parent from the last final round if the store lacks it."""
         if view.parent_digest in self._unstored or self._hub.has_artifact(view.parent_digest):
             return
         earlier = (self._hub.round(view.task, number) for number in range(view.round - 1, 0, -1))
-        if final := next((each for each in earlier if each.phase is Phase.FINAL), None):
+        if final := next(
+            (each for each in earlier if each.phase is Phase.FINAL and not each.is_voided), None
+        ):
             self._ensure_parent(final)
             log.warning(
                 "the store lacks the parent %s: rebuilt from round %d", view.parent_digest, final.round
@@ -92,8 +121,19 @@ class AggregatePublisher:
             self._unstored.append(self._aggregate(final))
 
     def _aggregate(self, view: RoundResponse) -> str:
-        spec = self._files.spec(self._hub.spec_digest(view.task))
-        return write_next_parent(self._files, spec, view.parent_digest, _accepted(view))
+        """Write a round's aggregate, and report and return its digest."""
+        inputs = hash_aggregate_inputs(view.parent_digest, _accepted(view))
+        if inputs not in self._computed:
+            spec = self._files.spec(self._hub.spec_digest(view.task))
+            try:
+                self._computed[inputs] = write_next_parent(
+                    self._files, spec, view.parent_digest, _accepted(view)
+                )
+            except InvalidAdapterError:
+                self._hub.report_aggregate(view.task, view.round, inputs, ZERO_DIGEST)
+                raise
+        self._hub.report_aggregate(view.task, view.round, inputs, self._computed[inputs])
+        return self._computed[inputs]
 
 
 def _accepted(view: RoundResponse) -> list[ProposalResponse]:

@@ -170,6 +170,7 @@ class Coordinator:
         them to the hub. It also computes and uploads the aggregate.
 
         Raises:
+            AggregateMismatchError: The round descends from a forged model.
             RoundOverdueError: A phase is long past its deadline and nobody advances the round.
             HubUnavailableError: The hub was unreachable for too long.
             HubRejectedError: The hub does not know the round or denies access to it.

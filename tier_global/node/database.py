@@ -1,4 +1,4 @@
-"""The node's SQLite database of stored replies, failures, byte counts and refused app bundles.
+"""The node's SQLite database of stored replies, aggregates, failures, byte counts and refused app bundles.
 
 These invariants hold even if the process is killed at any point:
 
@@ -64,6 +64,15 @@ CREATE TABLE IF NOT EXISTS traffic (
     sent_bytes INTEGER NOT NULL,
     received_bytes INTEGER NOT NULL,
     PRIMARY KEY (task, round, tier, activity)
+) WITHOUT ROWID
+"""
+_AGGREGATES_SCHEMA = """
+CREATE TABLE IF NOT EXISTS aggregates (
+    task INTEGER NOT NULL,
+    round INTEGER NOT NULL,
+    inputs_digest TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    PRIMARY KEY (task, round)
 ) WITHOUT ROWID
 """
 MAX_FAILURES = 50
@@ -160,6 +169,7 @@ class NodeDatabase:
         self._connection.execute(_FAILURES_SCHEMA)
         self._connection.execute(_REFUSED_SCHEMA)
         self._connection.execute(_TRAFFIC_SCHEMA)
+        self._connection.execute(_AGGREGATES_SCHEMA)
 
     def __enter__(self) -> Self:
         return self
@@ -220,6 +230,32 @@ class NodeDatabase:
         for (body,) in rows:
             losses_nats.update(StoredVote.model_validate_json(body).losses_nats)
         return losses_nats
+
+    def store_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
+        """Store the digest of an aggregate that the node computed from a parent that it had verified.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            inputs_digest: The result of ``hash_aggregate_inputs``.
+            digest: The aggregate's digest; zero if the proposals have no valid aggregate.
+        """
+        self._connection.execute(
+            "INSERT OR REPLACE INTO aggregates VALUES (?, ?, ?, ?)",
+            (task, round_number, inputs_digest, digest),
+        )
+
+    def find_aggregate(self, task: int, round_number: int, inputs_digest: str) -> str | None:
+        """Return the digest that the node computed for a round from these inputs, or None."""
+        row = self._connection.execute(
+            "SELECT digest FROM aggregates WHERE task = ? AND round = ? AND inputs_digest = ?",
+            (task, round_number, inputs_digest),
+        ).fetchone()
+        return None if row is None else str(row[0])
+
+    def last_aggregated_rounds(self) -> dict[int, int]:
+        """Return, by task, the last round whose aggregate the node computed."""
+        return dict(self._connection.execute("SELECT task, max(round) FROM aggregates GROUP BY task"))
 
     def add_traffic(
         self, task: int, round_number: int, tier: Tier, activity: Activity, traffic: Traffic

@@ -34,9 +34,9 @@ from contracts.task.recipe import Recipe
 from contracts.traffic import Activity, Tier, Traffic
 from contracts.versions import are_compatible, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
-from tier_global.node.catch_up import rebuild_parent
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.inner import InnerTier
+from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.checks import NodeChecks
@@ -66,7 +66,6 @@ from tier_global.rounds.scoring import (
     improvement_micronats,
     load_proposal_entry,
     score_proposals,
-    write_next_parent,
 )
 from tier_global.rounds.stages import Stage
 from tier_global.signer.signing import Signer
@@ -187,6 +186,9 @@ class Node:
             partial(self._count, request, "outer"),
         )
 
+    def _lineage(self, request: WorkRequest) -> Lineage:
+        return Lineage(request.task, self._chain, self._database)
+
     def _count(self, request: WorkRequest, tier: Tier, traffic: Traffic) -> None:
         activity: Activity = "training" if isinstance(request, TrainRequest | OpenRequest) else "voting"
         with _ignore_database_errors():
@@ -221,7 +223,7 @@ class Node:
     def _stage_context(
         self, request: WorkRequest, view: RoundView, folder: RoundFolder
     ) -> Iterator[_StageContext]:
-        """Lock the stage against other processes, and load the round's spec and parent."""
+        """Lock the stage against other processes, and load the round's spec and verified parent."""
         stage, spec_digest = Stage(request.stage), self._checks.approved_spec_digest(request.task)
         deadline_unix_s = self._checks.work_deadline_unix_s(view)
         with folder.stage_lock(stage, deadline_unix_s, self._clock):
@@ -229,11 +231,10 @@ class Node:
             folder.adopt(spec_digest)
             spec = folder.files.spec(spec_digest)
             try:
-                if not folder.adopt(view.parent_digest):
-                    earlier = (
-                        self._chain.round(request.task, each) for each in range(request.round - 1, 0, -1)
-                    )
-                    rebuild_parent(folder, spec, view.parent_digest, earlier)
+                folder.adopt(view.parent_digest)
+                self._lineage(request).verify(
+                    folder.files, spec, view.parent_digest, request.round - 1, folder.adopt
+                )
             finally:
                 # Also after an error, which may be a full disk.
                 folder.prune_earlier_rounds()
@@ -402,7 +403,7 @@ class Node:
         started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
         accepted = [proposal for proposal in work.view.proposals if proposal.accepted]
         # Keep the file: it is the next round's parent.
-        digest = write_next_parent(work.folder.files, work.spec, parent_digest, accepted)
+        digest = self._lineage(request).aggregate(work.folder.files, work.spec, request.round, work.view)
         losses_nats: Mapping[str, float] = self._database.losses_nats(request.task, request.round)
         candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted, digest)
         if not {parent_digest, candidate.digest} <= losses_nats.keys():

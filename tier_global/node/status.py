@@ -1,23 +1,41 @@
 """The data behind ``collegium node status``."""
 
+from collections.abc import Iterator
+
 from pydantic import BaseModel, ConfigDict
 
 from contracts.digests import Digest
 from contracts.protocol.messages import Address
-from tier_global.errors import ChainUnavailableError
+from contracts.protocol.views import NodeView
+from tier_global.errors import AggregateMismatchError, ChainUnavailableError
 from tier_global.node.config import NodeConfig
-from tier_global.node.database import FailureSummary, RefusedBundle, ReplySummary
+from tier_global.node.database import FailureSummary, NodeDatabase, RefusedBundle, ReplySummary
 from tier_global.node.factory import build_signer, connect_chain, open_node_database, read_deployment
+from tier_global.node.lineage import Lineage
+from tier_global.rounds.chain_view import ChainView
+
+
+class NodeAlert(BaseModel):
+    """Why the node has stopped working on a task. ``message`` includes the remedy."""
+
+    model_config = ConfigDict(frozen=True)
+
+    task: int
+    round: int
+    code: str
+    message: str
 
 
 class NodeStatus(BaseModel):
-    """A node's identity, its registration on chain, and its history, oldest entries first."""
+    """A node's identity, its registration on chain, its alerts, and its history, oldest entries first."""
 
     model_config = ConfigDict(frozen=True)
 
     address: Address
     signer: Address
     on_chain: str
+    alerts: tuple[NodeAlert, ...] | None
+    """None if the chain cannot be read."""
     replies: tuple[ReplySummary, ...]
     failures: tuple[FailureSummary, ...]
     allowed_bundles: tuple[Digest, ...]
@@ -34,10 +52,17 @@ def read_status(config: NodeConfig) -> NodeStatus:
     signer = build_signer(config, read_deployment(config)).address()
     with open_node_database(config) as database:
         replies, failures, refused = database.list_replies(), database.failures(), database.refused_bundles()
+        try:
+            chain = connect_chain(config)
+            on_chain = _describe_registration(chain.node(config.address), signer)
+            alerts = tuple(find_alerts(chain, database))
+        except ChainUnavailableError as error:
+            on_chain, alerts = f"unknown: {error}", None
     return NodeStatus(
         address=config.address,
         signer=signer,
-        on_chain=_describe_registration(config, signer),
+        on_chain=on_chain,
+        alerts=alerts,
         replies=tuple(replies),
         failures=tuple(failures),
         allowed_bundles=config.allowed_bundles,
@@ -45,11 +70,16 @@ def read_status(config: NodeConfig) -> NodeStatus:
     )
 
 
-def _describe_registration(config: NodeConfig, signer: str) -> str:
-    try:
-        view = connect_chain(config).node(config.address)
-    except ChainUnavailableError as error:
-        return f"unknown: {error}"
+def find_alerts(chain: ChainView, database: NodeDatabase) -> Iterator[NodeAlert]:
+    """Yield an alert for each task whose model on chain differs from the one that the node computed."""
+    # The node computes nothing after a forged round, so only the last one can differ.
+    for task, number in database.last_aggregated_rounds().items():
+        if Lineage(task, chain, database).is_forged(number, chain.round(task, number)):
+            error = AggregateMismatchError(task, number)
+            yield NodeAlert(task=task, round=number, code=error.code, message=str(error))
+
+
+def _describe_registration(view: NodeView, signer: str) -> str:
     if not view.admitted:
         return "not admitted, or dismissed"
     if view.signer != signer:

@@ -185,6 +185,11 @@ class RoundFiles:
         self.stored_bytes += size_bytes
         self._on_transfer(Traffic(received_bytes=size_bytes))
 
+    def remove(self, digest: str) -> None:
+        """Delete the local file with this digest, if there is one."""
+        self._checked.discard(digest)
+        (self._folder / digest).unlink(missing_ok=True)
+
     def remove_partial(self) -> None:
         """Delete the half-written files that a killed process left in the round's local folder."""
         for path in self._folder.glob(f"{PARTIAL_PREFIX}*"):

@@ -17,7 +17,7 @@ from collegium.client.session import Session, parse_response
 from collegium.http.deadline import deadline
 from contracts.api.enrolment import EnrolmentResponse
 from contracts.api.nodes import SignatureCheckResponse
-from contracts.api.rounds import GrantResponse, RoundResponse
+from contracts.api.rounds import AggregateChecksResponse, GrantResponse, RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import (
     Address,
@@ -137,6 +137,19 @@ class Hub(Store, Protocol):
             node: The address of the network's node.
             report: The node's own counts.
         """
+
+    def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
+        """Report the aggregate that the coordinator computed, for the hub to compare with the chain's.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            inputs_digest: The result of ``hash_aggregate_inputs``.
+            digest: The aggregate's digest; zero if the proposals have no valid aggregate.
+        """
+
+    def aggregate_checks(self, task: int) -> AggregateChecksResponse:
+        """Return which of a task's final rounds are forged, or have no reported aggregate."""
 
 
 class HttpStore:
@@ -316,6 +329,22 @@ class HttpHub(HttpStore):
         """
         path = f"/v1/tasks/{task}/rounds/{round_number}/communication/{node}"
         self._api.send("PUT", path, json=report.model_dump(mode="json"))
+
+    def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
+        """Report the aggregate that the coordinator computed, for the hub to compare with the chain's.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            inputs_digest: The result of ``hash_aggregate_inputs``.
+            digest: The aggregate's digest; zero if the proposals have no valid aggregate.
+        """
+        body = {"inputs_digest": inputs_digest, "digest": digest}
+        self._api.send("PUT", f"/v1/tasks/{task}/rounds/{round_number}/aggregate", json=body)
+
+    def aggregate_checks(self, task: int) -> AggregateChecksResponse:
+        """Return which of a task's final rounds are forged, or have no reported aggregate."""
+        return parse_response(AggregateChecksResponse, self._api.get(f"/v1/tasks/{task}/aggregate-checks"))
 
     def submit(self, message: NodeMessage, signature: str) -> None:
         """Post a node's signed task approval, revocation of one, or key rotation, for relay to the chain."""

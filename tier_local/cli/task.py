@@ -62,7 +62,7 @@ def draft(
     with handle_errors(as_json):
         if out.suffix != ".toml" or out.exists():
             raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
-        drafting.draft(
+        task = drafting.draft(
             data,
             model,
             kind=kind,
@@ -78,11 +78,17 @@ def draft(
             model_cache=model_cache,
             warn=print_status,
             columns=parse_assignments(column, "--column"),
-        ).save(out)
+        )
+        task.save(out)
+        terms = task.terms
     cache = [] if model_cache == DEFAULT_CACHE else ["--model-cache", str(model_cache)]
     arguments = shlex.join([str(out), *map(str, data), *cache])
     text = f"wrote {out}; review it, then run: collegium simulate {arguments}"
-    print_result({"task": str(out)}, text, as_json)
+    print_result(
+        {"task": str(out), "tolerated_dishonest": terms.tolerated_dishonest},
+        f"{terms.describe_fault_tolerance()}\n{text}",
+        as_json,
+    )
 
 
 @check_app.command()
@@ -118,6 +124,7 @@ def check(
 
     with handle_errors(as_json):
         detector, loaded = load_detector(presidio, print_status), Task.load(task, model_cache)
+        terms = loaded.terms
         checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress)
         record, split = preview_record(loaded.load_kind(), checked, show), None
         if out is not None:
@@ -127,10 +134,11 @@ def check(
             pseudonyms = {each: secrets.token_bytes(16) for each in patients}
             split = write_split(checked, out, [pseudonyms[each] for each in patients], is_private=is_private)
     text = format_check_report(report := checked.summarize(split, detector))
+    text += f"\n{terms.describe_fault_tolerance()}"
     if record is not None:
         title = "a synthetic record" if show is None else f"the record at {show}"
         text += f"\n{title}; the loss is computed on the text between ⟦ and ⟧:\n\n{record}\n"
-    print_result(report | {"shown": record}, text, as_json)
+    print_result(report | {"shown": record, "tolerated_dishonest": terms.tolerated_dishonest}, text, as_json)
 
 
 def _print_progress(records: int) -> None:

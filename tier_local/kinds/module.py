@@ -251,9 +251,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             request.warn(f"at least {count} record(s) would be rejected: {reason}")
         return settings | {
             "tolerance": round_to_two_digits(_TOLERANCE_SHARE * baseline_nats),
-            "early_stopping": {
-                "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * baseline_nats)
-            },
+            "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * baseline_nats),
         }
 
     def _try_sample(self, draft: Draft, sample: Sample) -> float:

@@ -182,6 +182,6 @@ def _add_privacy(
         "privacy": {"epsilon": epsilon, "delta": delta, "unit": unit},
         "data": {"stratum_weights": None},
         "training": {"epochs": None, "batch_size": None},
-        "early_stopping": None,
+        "min_improvement": None,
     }
     return merge_settings(settings, changes)

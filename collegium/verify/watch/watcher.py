@@ -151,8 +151,20 @@ class Watcher:
             for closed in verdict.checkpoints
             if closed.round in agreed or (verdict.wrong and verdict.wrong.round == closed.round)
         ]
+        # A voided model passes unchecked, so it gets no new verdict, and keeps the one that it has.
+        blocks = {
+            (each.round, each.block_hash)
+            for each in verdict.checkpoints
+            if each.round in verdict.discarded_rounds
+        }
+        kept = [each for each in self._folder.verdicts if (each.round, each.block_hash) in blocks]
         # Doubt is not a reorganisation, so verdicts signed earlier remain valid.
-        return [each for each in closed_rounds if each.round not in doubted or each in self._folder.verdicts]
+        return kept + [
+            each
+            for each in closed_rounds
+            if each.round not in verdict.discarded_rounds
+            and (each.round not in doubted or each in self._folder.verdicts)
+        ]
 
     def _doubted(self, verdict: Verdict) -> range:
         """Return the rounds whose model is right only if the single endpoint hides no attestation."""

@@ -17,7 +17,7 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.improvement import compute_improvement
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Standing
+from contracts.protocol.settlement import Standing, is_stagnant
 from contracts.task.parent import read_parent
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.deployed.council import council_approval
@@ -113,18 +113,21 @@ class DeployedConsortium:
 
     def follow_rounds(self, task: int) -> Iterator[RoundResult]:
         """Show a task's progress, and yield each round as it closes. An aborted round is repeated instead."""
-        hub, terms, rule = self.hub, self.consortium.task.terms, self.consortium.task.spec.early_stopping
+        hub, terms = self.hub, self.consortium.task.terms
         watcher = RoundWatcher(hub.client, hub.layout, hub.supervisor, self.console)
-        improvements: list[int] = []
         for number in count(1):
             if hub.client.task(task).status == "paused":
                 raise ConsortiumError(f"the task was paused after {number - 1} rounds; see {hub.layout.logs}")
             closed = watcher.follow(task, number, terms.longest_round_s)
             if closed.phase is Phase.ABORTED:
                 continue
-            yield (result := self._read_result(closed))
-            improvements.append(result.improvement_micronats)
-            if len(improvements) == terms.rounds or (rule is not None and rule.should_stop(improvements)):
+            state = hub.client.task(task)
+            if state.forged_round:
+                raise ConsortiumError(
+                    f"the model of round {state.forged_round} is forged; see {hub.layout.logs}"
+                )
+            yield self._read_result(closed)
+            if state.ended_unix_s is not None and state.rounds_closed == number:
                 return
 
     def _read_result(self, closed: RoundResponse) -> RoundResult:
@@ -150,6 +153,9 @@ class DeployedConsortium:
                 for vote in closed.votes
                 if vote.scores_micronats is not None
             },
+            is_stagnant=is_stagnant(
+                attestations, len(closed.voters), self.consortium.task.terms.min_improvement_micronats
+            ),
             improvement_micronats=improvement.improvement_micronats,
             losses_before_nats={},
             losses_after_nats={},

@@ -6,7 +6,7 @@ A document's body is its whole dataclass as JSON. A field appears here only if q
 from collections.abc import Iterator
 from enum import StrEnum
 
-from contracts.protocol.settlement import Fault, Standing
+from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection import state
 
 KINDS: dict[type, str] = {
@@ -42,6 +42,8 @@ class Label(StrEnum):
     """Each artifact that the chain references; a parent is an initial adapter or an aggregate."""
     MODEL = "model"
     """On final rounds: the aggregate."""
+    VOIDED = "voided"
+    """On voided rounds: the aggregate."""
 
 
 def extract_labels(value: state.Projected) -> Iterator[tuple[Label, str]]:
@@ -69,8 +71,9 @@ def extract_labels(value: state.Projected) -> Iterator[tuple[Label, str]]:
                 yield Label.ARTIFACT, attestation.aggregate_digest
             if value.aggregate_digest is not None:
                 yield Label.MODEL, value.aggregate_digest
-                for proposal in value.proposals:
-                    if proposal.standing is Standing.ACCEPTED:
-                        yield Label.ACCEPTED, proposal.node
+                if value.is_voided:
+                    yield Label.VOIDED, value.aggregate_digest
+                for proposal in value.accepted:
+                    yield Label.ACCEPTED, proposal.node
             if value.phase.closed:
                 yield Label.CLOSED, value.phase.label

@@ -19,8 +19,10 @@ from sqlalchemy import (
     func,
     intersect,
     literal,
+    or_,
     select,
     text,
+    true,
     tuple_,
     update,
 )
@@ -156,15 +158,17 @@ class DocumentStore:
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
 
-    def list_labels(
-        self, *labels: Label, values: Collection[str] | None = None
-    ) -> list[tuple[str, str, str]]:
-        """Return the secondary index's (label, document key, value) rows for the given labels.
+    def list_labels(self, wanted: Mapping[Label, Collection[str] | None]) -> list[tuple[str, str, str]]:
+        """Return the secondary index's (label, document key, value) rows. No document is loaded.
 
-        If `values` is given, only rows with one of those values are returned. No document is loaded.
+        Args:
+            wanted: For each label, the values to return; None for all.
         """
-        query = select(LABELS.c.label, LABELS.c.key, LABELS.c.value).where(LABELS.c.label.in_(labels))
-        query = query if values is None else query.where(LABELS.c.value.in_(values))
+        conditions = (
+            (LABELS.c.label == label) & (true() if values is None else LABELS.c.value.in_(values))
+            for label, values in wanted.items()
+        )
+        query = select(LABELS.c.label, LABELS.c.key, LABELS.c.value).where(or_(*conditions))
         return [(label, key, value) for label, key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from functools import cached_property
 from typing import Literal
 
@@ -35,6 +35,21 @@ from orchestrator.database import Repository
 KEPT_BLOCKS = 256
 """How many blocks can be rewound. A deeper reorganisation causes a full rebuild."""
 _FINAL = {Label.CLOSED: Phase.FINAL.label}
+
+
+@dataclass(frozen=True)
+class ModelHistory:
+    """The models of all tasks, and the rounds in which some nodes disclosed a proposal.
+
+    Attributes:
+        digests: The model of every final round, by (task, round).
+        voided: The (task, round) of those that are voided.
+        proposed: By (node, task) and then by round, whether the proposal went into a final round's model.
+    """
+
+    digests: dict[tuple[int, int], str]
+    voided: set[tuple[int, int]]
+    proposed: dict[tuple[str, int], dict[int, bool]]
 
 
 class ProjectionRepository(Repository):
@@ -183,8 +198,9 @@ class ProjectionRepository(Repository):
         return self._documents.get(RoundState, build_key(task, round_number))
 
     def final_rounds(self, task: int) -> list[RoundState]:
-        """Return all of a task's rounds that produced an accepted model, in order."""
-        return self._documents.find(RoundState, _FINAL, under=build_key(task))
+        """Return the rounds that a task's current model descends from: final, not voided, in order."""
+        found = self._documents.find(RoundState, _FINAL, under=build_key(task))
+        return [each for each in found if not each.is_voided]
 
     def rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:
         """Return one page of a task's rounds, in ascending order.
@@ -211,9 +227,12 @@ class ProjectionRepository(Repository):
             RoundState, Label.CLOSED, Phase.FINAL.label, under=under, after=key, limit=limit
         )
 
-    def find_final_round(self, aggregate_digest: str) -> RoundState | None:
-        """Return the first round whose accepted model has this adapter digest, or None."""
-        return next(iter(self._documents.find(RoundState, {Label.MODEL: aggregate_digest}, limit=1)), None)
+    def find_final_rounds(self, aggregate_digest: str) -> list[RoundState]:
+        """Return the rounds, voided or not, that ended with this model, by task and round.
+
+        Training is deterministic, so two tasks can produce the same model.
+        """
+        return self._documents.find(RoundState, {Label.MODEL: aggregate_digest})
 
     def result(self, task: int, round_number: int, node: str) -> ResultState | None:
         """Return a node's reward points and failure (fault) in a round, or None if it has neither.
@@ -253,22 +272,19 @@ class ProjectionRepository(Repository):
         keys = [build_key(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
         return self._documents.get_many(RoundState, keys) if keys else []
 
-    def final_digests(self) -> dict[tuple[int, int], str]:
-        """Return the adapter digest of every round that produced an accepted model, by (task, round)."""
-        return {_task_and_round(key): digest for _, key, digest in self._documents.list_labels(Label.MODEL)}
-
-    def proposal_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], dict[int, bool]]:
-        """Return the rounds in which each of these nodes disclosed a proposal on chain.
-
-        Returns:
-            ``{(node, task): {round: is_included}}``, where ``is_included`` says whether the round
-            produced an accepted model that includes the proposal.
-        """
-        found: dict[tuple[str, int], dict[int, bool]] = {}
-        for label, key, node in self._documents.list_labels(Label.PROPOSED, Label.ACCEPTED, values=nodes):
+    def model_history(self, nodes: Collection[str]) -> ModelHistory:
+        """Return all models, and the proposals of these nodes, in one query."""
+        found = ModelHistory({}, set(), {})
+        wanted = {Label.MODEL: None, Label.VOIDED: None, Label.PROPOSED: nodes, Label.ACCEPTED: nodes}
+        for label, key, value in self._documents.list_labels(wanted):
             task, number = _task_and_round(key)
-            rounds = found.setdefault((node, task), {})
-            rounds[number] = rounds.get(number, False) or label == Label.ACCEPTED
+            if label == Label.MODEL:
+                found.digests[task, number] = value
+            elif label == Label.VOIDED:
+                found.voided.add((task, number))
+            else:
+                rounds = found.proposed.setdefault((value, task), {})
+                rounds[number] = rounds.get(number, False) or label == Label.ACCEPTED
         return found
 
     def count_rounds(self) -> dict[str, int]:

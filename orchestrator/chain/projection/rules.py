@@ -176,6 +176,8 @@ class Ledger:
                 self._put(task, is_paused=event.is_paused)
             case events.TaskCancelled():
                 self._put(task, is_cancelled=True)
+            case events.TaskStoppedEarly():
+                self._put(task, is_stopped_early=True)
             case events.TaskEnded():
                 self._put(task, ended_unix_s=event.ended_unix_s)
 
@@ -195,10 +197,9 @@ class Ledger:
             case events.Settled():
                 self._settle(state, event)
             case events.RoundClosed():
-                self._close(state, event)
+                self._close(state, event, now_unix_s)
             case events.RoundVoided():
-                voided = tuple(self._put(result, is_voided=True) for result in state.results)
-                self._credit(self._put(state, is_voided=True, results=voided), sign=-1)
+                self._void(state)
             case _:
                 self._put(_round_after(state, event, now_unix_s))
 
@@ -213,6 +214,13 @@ class Ledger:
         )
         self._credit(self._put(state, results=results), sign=1)
 
+    def _void(self, state: RoundState) -> None:
+        voided = tuple(self._put(result, is_voided=True) for result in state.results)
+        self._credit(self._put(state, is_voided=True, results=voided), sign=-1)
+        task = self.get(TaskState, state.task)
+        improvements = tuple(each for each in task.improvements if each.round != state.round)
+        self._put(task, parent_digest=state.parent_digest, improvements=improvements)
+
     def _credit(self, state: RoundState, *, sign: int) -> None:
         task = self.get(TaskState, state.task)
         points = task.points
@@ -220,12 +228,17 @@ class Ledger:
             points = _plus(points, result.group, sign * result.points)
         self._put(task, points=points)
 
-    def _close(self, state: RoundState, event: events.RoundClosed) -> None:
+    def _close(self, state: RoundState, event: events.RoundClosed, now_unix_s: int) -> None:
         task = self.get(TaskState, event.task)
         if event.phase is not Phase.ABORTED:
             attested = [(each.aggregate_digest, each.score_micronats) for each in state.attestations]
             improvements = (*task.improvements, compute_improvement(event.round, attested, len(state.voters)))
-            task = replace(task, rounds_played=task.rounds_played + 1, improvements=improvements)
+            task = replace(
+                task,
+                rounds_played=task.rounds_played + 1,
+                last_played_unix_s=now_unix_s,
+                improvements=improvements,
+            )
         self._put(task, rounds_closed=event.round, parent_digest=event.parent_digest)
         if event.phase is Phase.FINAL:
             self._put(state, aggregate_digest=event.parent_digest)

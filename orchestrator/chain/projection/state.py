@@ -8,10 +8,11 @@ amounts are in the token's base units, points are in the contract's units, and t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from contracts.api.tasks import TaskStatus
 from contracts.protocol.improvement import RoundImprovement
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
-from contracts.protocol.terms import Terms
+from contracts.protocol.terms import MAX_IDLE_S, Terms
 
 
 @dataclass(frozen=True)
@@ -101,23 +102,40 @@ class TaskState:
     parent_digest: str
     created_unix_s: int = 0
     ended_unix_s: int | None = None
+    last_played_unix_s: int = 0
     rounds_requested: int = 0
     rounds_closed: int = 0
     rounds_played: int = 0
     is_paused: bool = False
     is_cancelled: bool = False
+    is_stopped_early: bool = False
     approved: tuple[str, ...] = ()
     points: Mapping[int, int] = field(default_factory=dict)
     """Point balances by group."""
     treasury: TreasuryState = TreasuryState()
     improvements: tuple[RoundImprovement, ...] = ()
-    """One entry per played round, in order, so that the learning curve loads no rounds."""
+    """One entry per played round that is not voided, in order, so that the learning curve loads no rounds."""
     changed_block: int = 0
 
     @property
     def is_over(self) -> bool:
-        """Whether the task has ended: completed, cancelled or expired."""
+        """Whether the task has ended: completed, stopped early, cancelled or expired."""
         return self.ended_unix_s is not None
+
+    @property
+    def status(self) -> TaskStatus:
+        """The task's status in the API."""
+        if self.is_over:
+            return "cancelled" if self.is_cancelled else "finished"
+        if self.is_cancelled:
+            return "ending"
+        return "paused" if self.is_paused else "active"
+
+    @property
+    def expiry_unix_s(self) -> int:
+        """The time after which anyone can end the task, unless it plays a round before."""
+        idle_since_unix_s = max(self.created_unix_s, self.terms.not_before_unix_s, self.last_played_unix_s)
+        return idle_since_unix_s + MAX_IDLE_S + self.terms.longest_round_s
 
     @property
     def has_open_round(self) -> bool:
@@ -237,6 +255,11 @@ class RoundState:
     def drawn(self) -> tuple[str, ...]:
         """The addresses of the nodes picked to train or vote in this round, without duplicates."""
         return tuple(dict.fromkeys((*self.proposers, *self.voters)))
+
+    @property
+    def accepted(self) -> list[ProposalState]:
+        """The proposals that go into the aggregate."""
+        return [proposal for proposal in self.proposals if proposal.standing is Standing.ACCEPTED]
 
     @property
     def last_open_phase(self) -> Phase:

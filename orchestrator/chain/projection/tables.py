@@ -6,7 +6,7 @@ from sqlalchemy.orm import Mapped, mapped_column
 from orchestrator.database.base import Base, DigestText
 
 # Lists are paged by key, so PostgreSQL must sort bytewise and not by the server's locale.
-_Key = String(100).with_variant(String(100, collation="C"), "postgresql")
+DocumentKey = String(100).with_variant(String(100, collation="C"), "postgresql")
 _CURRENT, _REPLACED = text("replaced_block IS NULL"), text("replaced_block IS NOT NULL")
 
 CURSOR = Table(
@@ -33,7 +33,7 @@ DOCUMENTS = Table(
     "chain_documents",
     Base.metadata,
     Column("kind", String(20), primary_key=True),
-    Column("key", _Key, primary_key=True),
+    Column("key", DocumentKey, primary_key=True),
     Column("block", BigInteger, primary_key=True, index=True),
     Column("replaced_block", BigInteger),
     Column("body", Text, nullable=False),
@@ -57,7 +57,7 @@ LABELS = Table(
     Column("label", String(20), primary_key=True),
     Column("value", String(100), primary_key=True),
     Column("kind", String(20), primary_key=True),
-    Column("key", _Key, primary_key=True),
+    Column("key", DocumentKey, primary_key=True),
     Column("block", BigInteger, nullable=False, index=True),
     Index("ix_chain_labels_key", "label", "key"),
 )

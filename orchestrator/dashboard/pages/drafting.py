@@ -123,7 +123,7 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
         raise UnprocessableError(_MALFORMED)
     if step == "model" and values.get("task_template") != ctx.form.get("task_template"):
         # These were calibrated for the other template's loss.
-        values |= {"tolerance": None, "min_improvement": None}
+        values |= {"tolerance": None, "min_improvement": None, "early_stopping_rounds": None}
     if step == "records" and values.get("kind") != ctx.form.get("kind"):
         # A rate for classification would memorize free text.
         values["learning_rate"] = None

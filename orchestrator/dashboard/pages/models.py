@@ -53,10 +53,10 @@ def compare(ctx: PageContextDep, model: Annotated[list[Digest], Query(max_length
 
 
 @router.get("/models/{digest}", name="get_model")
-def show_model(digest: ModelInPath, ctx: PageContextDep) -> Response:
-    """Show a printable model card."""
+def show_model(digest: ModelInPath, ctx: PageContextDep, task: _Number = 0) -> Response:
+    """Show a printable model card. `task` chooses among tasks that produced the same model."""
     with ctx.read_consortium() as consortium:
-        card = build_model_card(consortium.unit, ctx.services[ArtifactService].store, digest)
+        card = build_model_card(consortium.unit, ctx.services[ArtifactService].store, digest, task or None)
         return ctx.render(
             "models/card",
             consortium=consortium,

@@ -27,7 +27,10 @@ _ACTIVITY_EVENTS = (
         f"task.{each}"
         for each in ("created", "approved", "declined", "revoked", "paused", "unpaused", "ended")
     ),
-    *(f"round.{each}" for each in ("drawn", "proposed", "committed", "tallied", "closed", "voided")),
+    *(
+        f"round.{each}"
+        for each in ("drawn", "proposed", "committed", "tallied", "closed", "forged", "voided")
+    ),
     *("fault.recorded", "fault.waived"),
 )
 
@@ -44,8 +47,8 @@ def show_overview(ctx: PageContextDep) -> Response:
             f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`"
         )
     with ctx.read_consortium() as consortium:
-        active = [task for task in consortium.tasks.values() if not (task.ended_unix_s or task.early_stop)]
-        ended = [task for task in consortium.tasks.values() if task.ended_unix_s or task.early_stop]
+        active = [task for task in consortium.tasks.values() if not task.ended_unix_s]
+        ended = [task for task in consortium.tasks.values() if task.ended_unix_s]
         shown = sorted(active + ended[:1], key=lambda task: task.open_round is None)[:5]
         return ctx.render(
             "overview",

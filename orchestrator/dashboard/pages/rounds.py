@@ -58,7 +58,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
 
 @form_route(router, "/void", "draft_action")
 def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
-    """Draft a governance action that cancels the reward points of a round."""
+    """Draft a governance action that discards the model and the points of a round."""
     return _draft_action(ctx, "void", VoidRound(task=task, round=round_number), round=round_number)
 
 

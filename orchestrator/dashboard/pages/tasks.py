@@ -123,9 +123,10 @@ def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
 
     with ctx.read_consortium() as consortium:
         found, refusals = consortium.task(task), load_comments(consortium.unit, ctx.session, [(task, 0)])
+        seats = consortium.count_requested_seats(found)
     refusal = next(iter(refusals), None)
     return ctx.handle_form(
-        "tasks/approval", decline, task=found, refusal=refusal, **load_spec_context(ctx, found)
+        "tasks/approval", decline, task=found, refusal=refusal, seats=seats, **load_spec_context(ctx, found)
     )
 
 

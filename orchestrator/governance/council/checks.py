@@ -16,6 +16,7 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_node, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import UnitOfWork
+from orchestrator.rounds.aggregates.queries import AggregateRepository
 
 
 def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
@@ -37,6 +38,10 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
             raise ConflictError(f"node {call.node} is dismissed already")
         case CreateTask() if tasks := unit[ProjectionRepository].find_tasks_by_spec(call.terms.spec_digest):
             raise ConflictError(f"task {tasks[0].task} has this spec already; give the new spec another name")
+        case CreateTask():
+            finals = unit[ProjectionRepository].find_final_rounds(call.terms.initial_adapter_digest)
+            if finals and not any(map(unit[AggregateRepository].is_usable, finals)):
+                raise ConflictError("the initial adapter is a voided or forged model; start from another one")
         case Pause() | Unpause() | Cancel():
             task = require_task(unit, call.task)
             if task.is_over or (task.is_cancelled and isinstance(call, Cancel)):

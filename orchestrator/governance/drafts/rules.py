@@ -16,7 +16,6 @@ from pydantic_core import ErrorDetails
 from contracts.api.drafts import DraftProblem, DraftProblemCode, SimpleRule, TaskDraft, TaskTemplateResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.terms import (
     DEFAULT_TERMS,
@@ -24,7 +23,7 @@ from contracts.protocol.terms import (
     MAX_START_DELAY_S,
     TIMED_TERMS,
     Terms,
-    convert_tolerance,
+    convert_nats,
 )
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -39,7 +38,7 @@ _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "
 _EXAMPLE_FIELDS = {"example_text", "example_completion"}
 _INHERITED_DATA_KEYS = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
 _TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "gradient_averaging", "batch_size", "learning_rate"}
-_TERMS_FIELDS = (DEFAULT_TERMS.keys() & _FIELDS) | {"tolerance"}
+_TERMS_FIELDS = (DEFAULT_TERMS.keys() & _FIELDS) | {"tolerance", "min_improvement"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """Maps spec and terms keys to the draft fields that have a different name."""
 _CODES: dict[str, DraftProblemCode] = {
@@ -100,6 +99,7 @@ def list_unused_fields(kind: str) -> set[str]:
 
 def describe_template(template: TaskSpec) -> TaskTemplateResponse:
     """Summarise the model, adapter and training settings of a spec that is a template for new tasks."""
+    terms: dict[str, Any] = template.default_terms
     return TaskTemplateResponse.from_source(
         template.training,
         task_template=template.digest,
@@ -114,7 +114,8 @@ def describe_template(template: TaskSpec) -> TaskTemplateResponse:
         adapter_bytes=template.manifest.file_bytes,
         initial_adapter_digest=template.initial_adapter_digest,
         max_tokens=template.data.max_tokens,
-        min_improvement=_get_min_improvement(template),
+        early_stopping_rounds=terms["early_stopping_rounds"],
+        min_improvement=terms["min_improvement_micronats"] / 1e6,
         rule=template.aggregation.rule,
     )
 
@@ -168,7 +169,7 @@ def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_un
         InvalidDraftError: The contracts would reject the terms, or the aggregation rule could not work.
     """
     errors = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
-    given = convert_tolerance(_given(draft, _TERMS_FIELDS))
+    given = convert_nats(_given(draft, _TERMS_FIELDS))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
     try:
         terms = Terms.model_validate(spec.default_terms | given | {"gate": gate})
@@ -221,8 +222,7 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
             "purpose": spec.purpose,
             "task_template": spec.digest,
             "rule": rule if rule in get_args(SimpleRule) else None,
-            "early_stopping_rounds": spec.early_stopping.rounds if spec.early_stopping else 0,
-            "min_improvement": _get_min_improvement(spec),
+            "min_improvement": terms.min_improvement_micronats / 1e6,
             "tolerance": terms.tolerance_micronats / 1e6,
             "with_money": terms.has_money,
         }
@@ -235,14 +235,10 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
         return TaskDraft.model_validate(fields | {"kind": "template"})
 
 
-def _get_min_improvement(spec: TaskSpec) -> float:
-    return (spec.early_stopping or DRAFT_EARLY_STOPPING).min_improvement_micronats / 1e6
-
-
 def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
     """Apply the form to the template's own draft, and return the new spec as unvalidated JSON data."""
     settings = Draft.parse(json.loads(template.canonical_bytes())).settings
-    settings = merge_settings(settings, dict.fromkeys(("purpose", "example", "early_stopping")))
+    settings = merge_settings(settings, dict.fromkeys(("purpose", "example")))
     # Clamp here: `build_terms` reports an invalid number of rounds.
     settings |= _given(form, {"name", "purpose"}) | {"rounds": min(max(form.rounds, 1), MAX_ROUNDS)}
     if form.kind != "template" and template.data.tags.generates_text:
@@ -262,12 +258,6 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
         settings["aggregation"] = {"rule": form.rule, **({"trim": 1} if form.rule == "trimmed_mean" else {})}
         if can_average_updates(settings):
             settings["aggregation"]["space"] = "updates"
-    if form.early_stopping_rounds != 0:
-        min_improvement = form.min_improvement or _get_min_improvement(template)
-        settings["early_stopping"] = {
-            "rounds": form.early_stopping_rounds,
-            "min_improvement": min_improvement,
-        }
     return Draft.parse(settings).expand()
 
 
@@ -336,8 +326,7 @@ def _find_terms_problems(
 def _translate_errors(error: ValidationError) -> Iterator[InvalidDraftError]:
     """Map validation errors of a spec or terms to draft fields; the template is blamed for the rest."""
     for each in error.errors():
-        path = ("early_stopping_rounds",) if each["loc"] == ("early_stopping", "rounds") else each["loc"]
-        locations = (_FIELD_AT.get(str(location), location) for location in path)
+        locations = (_FIELD_AT.get(str(location), location) for location in each["loc"])
         otherwise = "example_completion" if each["loc"] == ("example",) else "task_template"
         yield _invalid(
             next((str(location) for location in locations if location in _FIELDS), otherwise), each

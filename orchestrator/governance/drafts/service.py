@@ -18,6 +18,7 @@ from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
+from contracts.protocol.settlement import count_tolerated_dishonest
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.example import example_parts
@@ -43,6 +44,7 @@ from orchestrator.governance.drafts.rules import (
     have_same_layout,
     resolve_requested_nodes,
 )
+from orchestrator.rounds.aggregates.queries import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.tables import SpecMetadata, TemplateStatistics
 
@@ -62,6 +64,7 @@ class _BuildResult:
     terms: Terms | None = None
     source: TaskSpec | None = None
     requested_nodes: tuple[str, ...] = ()
+    seats: int | None = None
     error: InvalidDraftError | None = None
 
 
@@ -121,13 +124,16 @@ class DraftService:
         An invalid draft does not raise: its first error is returned in `problem`.
         """
         built = self._build(draft)
-        spec = built.spec
+        spec, terms, seats = built.spec, built.terms, built.seats
         parts = example_parts(spec.data, spec.example) if spec and spec.example else []
         return DraftPreview(
             problem=None if built.error is None else built.error.problem,
             spec=None if spec is None else spec.model_dump(mode="json", by_alias=True, exclude_unset=True),
             example=tuple(ExamplePart(text=text, is_target=is_target) for text, is_target in parts),
-            terms=built.terms,
+            terms=terms,
+            seats=seats,
+            tolerated_dishonest=count_tolerated_dishonest(seats, terms.voters) if terms and seats else None,
+            min_tolerated_dishonest=terms.tolerated_dishonest if terms else None,
         )
 
     def create(self, draft: TaskDraft) -> GovernanceActionResponse:
@@ -185,7 +191,8 @@ class DraftService:
                 each.task_template == draft.task_template for each in unit[SpecRepository].task_templates()
             )
             is_known = is_known or bool(chain.find_tasks_by_spec(draft.task_template))
-            final = None if draft.start_from is None else chain.find_final_round(draft.start_from)
+            finals = [] if draft.start_from is None else chain.find_final_rounds(draft.start_from)
+            final = next(filter(unit[AggregateRepository].is_usable, finals), None)
             source_digest = None if final is None else require_task(unit, final.task).terms.spec_digest
             groups = {node.node: node.group for node in chain.nodes() if node.admitted}
             now_unix_s = chain_time_unix_s(unit, self.actions.clock)
@@ -194,12 +201,15 @@ class DraftService:
             initial_adapter_digest = template.initial_adapter_digest
             if draft.start_from is None:
                 self._require_stored("task_template", initial_adapter_digest, template.manifest.file_bytes)
+            elif finals and final is None:
+                raise InvalidDraftError("start_from", "invalid", "this model is voided or forged")
             else:
                 built.source = self._spec("start_from", source_digest)
                 initial_adapter_digest = self._first_adapter(template, built.source, draft.start_from)
             built.spec = build_spec(draft, template, initial_adapter_digest)
             built.terms = build_terms(draft, built.spec, self.actions.deployment, now_unix_s)
             built.requested_nodes = resolve_requested_nodes(draft, groups)
+            built.seats = len({groups[node] for node in built.requested_nodes or groups})
         except InvalidDraftError as error:
             built.error = error
         with self.database.read() as unit:
@@ -283,6 +293,6 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
             if spec is None or digest in others or len(task_templates) >= MAX_TASK_TEMPLATES:
                 continue
             known = {(each.base_model_digest, each.initial_adapter_digest) for each in task_templates}
-            is_trained = unit[ProjectionRepository].find_final_round(spec.initial_adapter_digest) is not None
+            is_trained = bool(unit[ProjectionRepository].find_final_rounds(spec.initial_adapter_digest))
             if (spec.base_model.digest, spec.initial_adapter_digest) not in known and not is_trained:
                 note.task_template = describe_template(spec).model_dump()

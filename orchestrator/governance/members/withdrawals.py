@@ -151,22 +151,25 @@ def build_withdrawal_responses(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> 
     if not rows:
         return []
     chain = unit[ProjectionRepository]
-    finals = chain.final_digests()
-    tasks, sources = chain.tasks(), unit[SpecRepository].sources()
+    history, tasks = chain.model_history({row.node for row in rows}), chain.tasks()
+    summaries = unit[SpecRepository].summaries({each.terms.spec_digest for each in tasks})
     # An initial adapter that was extracted from a model counts as that model.
     initial = {each.task: each.terms.initial_adapter_digest for each in tasks}
-    cut = {initial[each.task]: source for each in tasks if (source := sources.get(each.terms.spec_digest))}
+    cut = {
+        initial[each.task]: source
+        for each in tasks
+        if (source := summaries[each.terms.spec_digest].source_digest)
+    }
     models = {
         task: [ModelRef(task=task, round=0, digest=cut.get(digest, digest))]
         for task, digest in initial.items()
     }
-    for (task, number), digest in sorted(finals.items()):
+    for (task, number), digest in sorted(history.digests.items()):
         models[task].append(ModelRef(task=task, round=number, digest=digest))
-    proposed = chain.proposal_rounds({row.node for row in rows})
-    find_descendants_cached = cache(partial(find_descendants, models))
+    find_descendants_cached = cache(partial(find_descendants, models, voided=history.voided))
 
     def response(row: Withdrawal) -> WithdrawalResponse:
-        accepted_by_round = proposed.get((row.node, row.task), {})
+        accepted_by_round = history.proposed.get((row.node, row.task), {})
         published = sorted(number for number in accepted_by_round if number >= row.first_round)
         first = next((number for number in published if accepted_by_round[number]), None)
         before, following = (None, ()) if first is None else find_descendants_cached(row.task, first)

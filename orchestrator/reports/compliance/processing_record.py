@@ -26,7 +26,6 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import UnitOfWork
 from orchestrator.options import AppOptions
 from orchestrator.rounds.reports import read_report
-from orchestrator.tasks.rules import derive_task_status
 
 _FILES: tuple[Recipient, ...] = ("hub", "token_holders")
 _TRANSFERS: dict[TransferKind, tuple[Phase, tuple[Recipient, ...]]] = {
@@ -68,7 +67,7 @@ def build_processing_record(
     return ProcessingRecordResponse.from_source(
         state,
         task_name=unit[NameRepository].get_task_name(state.terms.spec_digest),
-        status=derive_task_status(state, spec.early_stopping),
+        status=state.status,
         spec_digest=state.terms.spec_digest,
         rounds_planned=state.terms.rounds,
         base_model=str(spec.base_model.source),

@@ -18,6 +18,7 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.rounds.aggregates.queries import AggregateRepository
 from orchestrator.rounds.comments.service import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.web.access.permissions import may
@@ -101,8 +102,14 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
     # Some chains produce no blocks while idle, so silence matters only during a round.
     if head is None or (consortium.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
         yield Alert(kind="chain", since_unix_s=head and head.timestamp_unix_s)
+    aggregates = consortium.unit[AggregateRepository]
+    for state, _ in aggregates.mismatches:
+        until_unix_s = (state.closed_unix_s or 0) + consortium.tasks[state.task].terms.appeal_s
+        yield Alert.from_source(
+            state, kind="forged", since_unix_s=state.closed_unix_s, until_unix_s=until_unix_s
+        )
     for each in consortium.open_rounds.values():
-        if now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
+        if each.task not in aggregates.forged_rounds and now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
             yield Alert(kind="late", task=each.task, round=each.round, since_unix_s=each.deadline_unix_s)
     has_money = any(task.treasury for task in consortium.tasks.values())
     fined = [
@@ -121,9 +128,6 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         is_own = fault.node == reader.node
         if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in commented:
             yield Alert.from_source(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
-    for task in consortium.tasks.values():
-        if task.early_stop and task.ended_unix_s is None:
-            yield Alert(kind="stopped_early", task=task.task)
     for task in ongoing:
         if task.status == "paused":
             yield Alert(kind="paused", task=task.task)

@@ -11,6 +11,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.responses import build_round_response
+from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.responses import build_task_responses
 
 
@@ -30,6 +31,7 @@ class Consortium:
         self.chain = unit[ProjectionRepository]
         self.chain.preload()
         unit[NameRepository].preload()
+        unit[SpecRepository].enable_cache()
 
     @cached_property
     def _names(self) -> dict[str, str]:
@@ -78,6 +80,10 @@ class Consortium:
             if each.admitted and (not task.requested_nodes or each.node in wanted)
         ]
 
+    def count_requested_seats(self, task: TaskResponse) -> int:
+        """Return how many seats a task has if all of its `requested_networks` take part."""
+        return len({each.group for each in self.requested_networks(task)})
+
     def is_in_notice_period(self, task: TaskResponse, node: NodeResponse) -> bool:
         """Return whether a node admitted after a task's creation must still wait to join its rounds.
 
@@ -100,9 +106,14 @@ class Consortium:
         """Return a task's status for display, which is more specific than `task.status`.
 
         An active task is `waiting` if it has no open round and too few approvals, else `running`. A task that
-        finished before playing all its rounds is `expired`.
+        finished before playing all its rounds is `stopped_early` or `expired`. Any task with a forged round
+        is `forged`.
         """
+        if task.forged_round:
+            return "forged"
         if task.status == "active":
             return "waiting" if task.open_round is None and self.missing_seats(task) else "running"
+        if task.is_stopped_early:
+            return "stopped_early"
         is_short = task.status == "finished" and task.rounds_played < task.terms.rounds
         return "expired" if is_short else task.status

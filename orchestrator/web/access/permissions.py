@@ -46,6 +46,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_task": _ALL,
     "get_task_communication": _ALL,
     "list_absences": _ALL,
+    "get_aggregate_checks": _ALL,
     "list_approvals": _ALL,
     "list_events": _ALL,
     "list_improvements": _ALL,
@@ -77,6 +78,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "reveal": _ROUNDS,
     "attest": _ROUNDS,
     "report_absences": _ROUNDS,
+    "report_aggregate": _ROUNDS,
     "report_communication": _ROUNDS,
     # Consortium administration.
     "admit_node": _ADMIN,

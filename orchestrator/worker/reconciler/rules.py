@@ -39,6 +39,13 @@ def plan_next_step(task: TaskState, open_round: RoundState | None) -> PlannedCal
     return PlannedCall(key, chain.Advance(task.task), open_round.round)
 
 
+def plan_expiry(task: TaskState, now_unix_s: int) -> PlannedCall | None:
+    """Return the contract call that ends a task which has been idle for too long, or None."""
+    if task.is_over or now_unix_s <= task.expiry_unix_s:
+        return None
+    return PlannedCall(f"expire:{task.task}", chain.Expire(task.task))
+
+
 def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
     """Return whether a mined call had a different effect than planned, and so must be sent again.
 

@@ -12,9 +12,9 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
+from orchestrator.rounds.aggregates.queries import AggregateRepository
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
-from orchestrator.tasks.queries import SpecRepository
 from orchestrator.worker.reconciler import rules as reconciler
 from orchestrator.worker.reconciler.rules import PlannedCall
 
@@ -63,11 +63,10 @@ class Reconciler:
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
-            stopped = unit[SpecRepository].find_stopped_early(tasks)
         # Estimate the next block's time: an idle chain may produce no blocks, and a chain may be ahead of the
         # local clock.
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
-        due = {task.task for task in tasks if task.task not in stopped and self._is_due(task, block_unix_s)}
+        due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
         with self.database.read() as unit:
             if not any(self._plan(unit, tasks, due, block_unix_s)):
                 return ReconcileResult()
@@ -112,6 +111,11 @@ class Reconciler:
                         and unit[ProjectionRepository].is_pay_held(send.call.group)
                     )
                 ]
+            if expiry := reconciler.plan_expiry(task, block_unix_s):
+                sends.append(expiry)
+            if task.task in unit[AggregateRepository].forged_rounds:
+                # Not even an advance, which would record faults for the nodes that refuse the model.
+                continue
             if task.task in due:
                 sends.append(reconciler.plan_next_step(task, state))
             elif state is not None and state.phase is Phase.OPENING:

@@ -110,7 +110,7 @@ def test_contradicting_arguments_are_refused(task: collegium.Task) -> None:
 
 
 def test_task_stops_early(task: collegium.Task) -> None:
-    task = task.update(early_stopping={"rounds": 2, "min_improvement": 2.0})
+    task = task.update(terms={"early_stopping_rounds": 2, "min_improvement": 2.0})
     assert len(collegium.simulate(task, ROWS, networks=2, rounds=5).rounds) == 2
 
 

@@ -12,6 +12,7 @@ from sqlalchemy import delete, update
 
 from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
+from contracts.api.lineage import hash_aggregate_inputs
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
@@ -23,6 +24,9 @@ from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.projection.lookups import require_round, require_task
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import build_state_key
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
 from orchestrator.database.tables import AlertRecord
@@ -33,7 +37,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
-from orchestrator.tasks.queries import SpecRepository
+from orchestrator.rounds.aggregates.tables import AggregateRecord
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.services import Services
@@ -64,7 +68,6 @@ from tests.support.dashboard_scenario import (
 )
 from tests.support.dashboard_showcase import NEWCOMER_KEY, add_task_template, report_status, request_enrolment
 from tests.support.orchestrator_double_rig import confirm_link
-from tests.support.task_specs import changed
 
 
 def summary_ids(response: httpx.Response) -> list[str]:
@@ -238,22 +241,39 @@ def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, s
     hub.assert_get("/tasks/1", "task-loss", summary, contains=message("summary-task-loss", change="−0.700"))
 
 
-@pytest.mark.parametrize(("pool", "next_step"), [(None, "task-open"), (TOKEN, "task-open-with-money")])
-def test_a_task_that_stops_early(scenario: Scenario, hub: Hub, pool: int | None, next_step: str) -> None:
-    scenario.set_up_task(pool=pool)
-    spec = changed(SPEC, early_stopping={"rounds": 1, "min_improvement_micronats": 200_000})
-    with scenario.database.write() as unit:
-        unit[SpecRepository].upsert(SPEC.digest, spec)
+def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
     scenario.play_round(1)
-    hub.assert_get("/tasks/1", "task-loss", "task-running")
-    scenario.play_round(2)
-    reason = message("summary-task-stopped_early", played=2, total=3, n=1, min="0.200")
-    hub.assert_get("/tasks/1", "task-loss", "task-stopped_early", next_step, contains=reason)
-    hub.assert_get("/tasks", "tasks-over", contains=message("stage-stopped_early"))
-    hub.assert_get("/", "decisions", "idle", contains=message("alert-stopped_early", task=SPEC.name))
-    hub.assert_post("/tasks/1/cancel", "action-waiting")
-    scenario.emit(events.TaskCancelled(TASK), events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.emit(events.TaskStoppedEarly(TASK), events.TaskEnded(TASK, scenario.time_unix_s))
     hub.assert_get("/tasks/1", "task-loss", "task-stopped_early")
+    hub.assert_get("/tasks", "tasks-over", contains=message("stage-stopped_early"))
+    hub.assert_get("/", "idle", "no-alerts")
+
+
+def test_a_task_with_a_forged_round(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.play_round(1)
+    with scenario.database.write() as unit:
+        state = require_round(unit, TASK, 1)
+        inputs = hash_aggregate_inputs(state.parent_digest, state.accepted)
+        unit.add(AggregateRecord(build_state_key(state), inputs, SPEC.digest))
+    hub.assert_get("/", "idle", "problems", contains=message("alert-forged", round=1, task=SPEC.name))
+    hub.assert_get("/tasks/1", "forged", "task-forged")
+    hub.assert_get("/tasks/1/rounds/1", "forged", "round-proposals", contains=message("void"))
+    for path in ("/", "/tasks", "/tasks/1", "/tasks/1/rounds/1", "/models"):
+        assert f"/models/{state.aggregate_digest}" not in hub.browser().get(path).raise_for_status().text
+
+
+def test_two_tasks_with_the_same_model_each_have_a_card(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.play_round(1)
+    with scenario.database.write() as unit:
+        states = require_task(unit, TASK), require_round(unit, TASK, 1)
+        unit[ProjectionRepository].save(replace(states[0], task=2), replace(states[1], task=2))
+    browser = hub.browser()
+    for task in (1, 2):
+        (link,) = re.findall(r'href="(/models/0x[^"]+)"', browser.get(f"/models?task={task}").text)
+        assert f'href="/tasks/{task}"' in browser.get(link).text
 
 
 def test_a_task_whose_initial_adapter_was_not_evaluated(scenario: Scenario, hub: Hub) -> None:
@@ -316,8 +336,7 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
         contains=message("summary-round-better", now="50.0 %", before="7.0 %"),
     )
     assert_round(2, "round-same", "round-proposals")
-    scenario.emit(events.RoundVoided(TASK, 3))
-    assert_round(3, "round-worse", "round-proposals", "round-voided")
+    assert_round(3, "round-worse", "round-proposals")
     hub.assert_get(
         "/models",
         "models-evaluated",
@@ -356,6 +375,8 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
     scenario.request(9)
     scenario.close(9, Phase.ABORTED)
     assert_round(9, "round-aborted")
+    scenario.emit(events.RoundVoided(TASK, 3))
+    assert_round(3, "round-voided", "round-proposals")
 
 
 def test_a_fault_without_money(scenario: Scenario, hub: Hub) -> None:

@@ -24,6 +24,7 @@ SCHEMAS = {
     "0107": "cde6c81ad812cbdd",
     "0108": "49d8f18c9c926317",
     "0109": "96818c9171f399c2",
+    "0110": "93882798accce07d",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 

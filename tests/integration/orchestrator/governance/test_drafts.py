@@ -70,6 +70,7 @@ def test_preview_stores_nothing_and_shows_what_would_be_created(rig: Rig) -> Non
     preview = rig.post("/v1/drafts/preview", draft)
     assert (rig.artifacts.usage(), rig.get("/v1/audit")) == before
     assert preview["problem"] is None
+    assert [preview[key] for key in ("seats", "tolerated_dishonest", "min_tolerated_dishonest")] == [3, 1, 1]
     assert preview["example"] == [
         {"text": "A rash.", "is_target": False},
         {"text": "Skin.", "is_target": True},
@@ -226,7 +227,7 @@ def test_another_kind_keeps_its_templates_data_and_calibration(rig: Rig) -> None
     rig.sign_action(rig.post("/v1/drafts", draft))
     (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     spec = load_spec(rig.artifacts, task["spec_digest"])
-    assert (spec.data, spec.early_stopping) == (template.data, template.early_stopping)
+    assert (spec.data, spec.min_improvement_micronats) == (template.data, template.min_improvement_micronats)
     assert task["terms"]["tolerance_micronats"] == 35_000
     assert rig.post("/v1/drafts/preview", rig.get("/v1/tasks/1/draft"))["problem"] is None
 

@@ -283,6 +283,25 @@ def test_fetch_downloads_the_adapter_recorded_on_chain(
     assert "does not match" in run.invoke(app, fetch).stderr
 
 
+def test_fetch_refuses_a_forged_model_and_status_says_why(
+    operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, out = operator.world, tmp_path / "model"
+    task = world.create_task(gate=ZERO_ADDRESS)
+    monkeypatch.setattr("tier_global.cli.hub_link.request_token", lambda *_: TOKEN_TEXT)
+    options = ["--config", str(set_settings(operator.config, hub_url=operator.url)), "--json"]
+    world.play_round(
+        task, Script(attested=dict.fromkeys(world.nodes, world.store(default_adapter(ZERO_ADDRESS, 1))))
+    )
+
+    fetched = run.invoke(app, ["fetch", *options, "--task", str(task), "--out", str(out)])
+
+    assert json.loads(fetched.stdout)["error"]["code"] == "aggregate_mismatch"
+    assert not out.exists()
+    (alert,) = json.loads(run.invoke(app, ["status", *options]).stdout)["data"]["alerts"]
+    assert (alert["task"], alert["round"], alert["code"]) == (task, 1, "aggregate_mismatch")
+
+
 def test_message_dropped_by_the_hub_is_not_reported_as_success(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:

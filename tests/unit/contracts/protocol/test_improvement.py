@@ -1,8 +1,5 @@
-"""A round's improvement, and the early stopping rule that reads it."""
+"""A round's improvement."""
 
-import pytest
-
-from contracts.protocol.early_stopping import EarlyStopping
 from contracts.protocol.improvement import RoundImprovement, compute_improvement
 
 
@@ -15,11 +12,3 @@ def test_a_rejected_round_improves_nothing() -> None:
     worse = compute_improvement(1, [("a", -10), ("a", -20), ("a", 5)], voters=3)
     assert (worse.is_rejected, worse.median_micronats, worse.improvement_micronats) == (True, -10, 0)
     assert compute_improvement(2, [], voters=3) == RoundImprovement(2, is_rejected=True)
-
-
-@pytest.mark.parametrize(
-    ("improvements", "stops"),
-    [([], False), ([0], False), ([0, 9], True), ([0, 10], False), ([0, 50, 0], False), ([50, 9, -1], True)],
-)
-def test_only_consecutive_rounds_below_the_minimum_stop_a_task(improvements: list[int], stops: bool) -> None:
-    assert EarlyStopping(rounds=2, min_improvement_micronats=10).should_stop(improvements) is stops

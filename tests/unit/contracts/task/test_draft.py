@@ -39,7 +39,7 @@ def test_longer_records_get_smaller_micro_batches(tokens: int, size: int) -> Non
     assert CHAT.update({"data": {"max_tokens": tokens}}).to_spec().training.micro_batch_size == size
 
 
-@pytest.mark.parametrize("draft", [CHAT, PRIVATE, MOMENTUM, CHAT.update({"early_stopping": None})])
+@pytest.mark.parametrize("draft", [CHAT, PRIVATE, MOMENTUM, CHAT.update({"min_improvement": 0.0014})])
 def test_neither_a_file_nor_a_spec_loses_a_setting(draft: Draft) -> None:
     spec = draft.to_spec()
     for same in (draft.shorten(), Draft.parse(json.loads(spec.canonical_bytes()))):
@@ -128,3 +128,11 @@ def test_missing_noise_is_computed_once_and_widens_the_tolerance() -> None:
 def test_an_invalid_key_is_named(change: dict[str, Any], key: str) -> None:
     with pytest.raises(ProtocolError, match=key):
         Draft.parse(CHAT.settings | change).to_spec()
+
+
+def test_early_stopping_is_a_term_in_nats_and_off_with_noise() -> None:
+    own = CHAT.update({"min_improvement": 0.0014})
+    changed = own.update({"terms": {"early_stopping_rounds": 3, "min_improvement": 0.02}})
+    terms = [each.to_terms(each.to_spec()) for each in (own, changed, PRIVATE)]
+    rules = [(each.early_stopping_rounds, each.min_improvement_micronats) for each in terms]
+    assert rules == [(2, 1_400), (3, 20_000), (0, 5_000)]

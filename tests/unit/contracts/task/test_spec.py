@@ -128,7 +128,7 @@ def test_defaults_are_frozen() -> None:
         "Schedule.restart_warmup_steps": 0,
         "TaskSpec.compression": NoCompression(),
         "TaskSpec.example": None,
-        "TaskSpec.early_stopping": None,
+        "TaskSpec.min_improvement_micronats": None,
         "TaskSpec.outer_optimiser": NoOuterOptimiser(),
         "TaskSpec.privacy": None,
         "TaskSpec.purpose": None,

@@ -6,7 +6,6 @@ import pytest
 
 from contracts.adapter.manifest import Manifest
 from contracts.api.drafts import TaskDraft
-from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from orchestrator.governance.drafts.rules import (
@@ -81,10 +80,10 @@ def test_draft_sets_epochs_and_inner_rounds_and_inherits_the_vote_limit() -> Non
 
 
 def test_early_stopping_is_on_by_default_and_can_be_turned_off() -> None:
-    spec, _ = build_task(make_draft())
-    assert spec.early_stopping == DRAFT_EARLY_STOPPING
+    spec, terms = build_task(make_draft(), changed(build_task(make_draft())[0], min_improvement_micronats=70))
+    assert (terms.early_stopping_rounds, terms.min_improvement_micronats) == (2, 70)
     without, terms = build_task(make_draft(early_stopping_rounds=0), spec)
-    assert without.early_stopping is None
+    assert terms.early_stopping_rounds == 0
     assert build_draft(without, terms, taken=()).early_stopping_rounds == 0
 
 
@@ -137,8 +136,8 @@ def test_form_strings_are_parsed() -> None:
         ({"learning_rate": 0}, ("learning_rate", "too_small", 0)),
         ({"rounds": 10**6}, ("rounds", "too_large", 1_000)),
         ({"rule": "trimmed_mean", "proposers": 2, "voters": 0}, ("proposers", "too_small", 3)),
-        ({"early_stopping_rounds": -1}, ("early_stopping_rounds", "too_small", 1)),
-        ({"min_improvement": 0}, ("min_improvement", "too_small", 1e-6)),
+        ({"early_stopping_rounds": -1}, ("early_stopping_rounds", "too_small", 0)),
+        ({"min_improvement": -1}, ("min_improvement", "too_small", 0)),
         ({"tolerance": "50000"}, ("tolerance", "too_large", 2)),
         ({"training_s": 59}, ("training_s", "too_small", 60)),
         ({"with_money": True}, ("with_money", "no_treasury", None)),
@@ -204,7 +203,14 @@ def test_purpose_is_shown_without_control_characters() -> None:
 
 def test_early_stopping_is_shown_before_approval() -> None:
     spec, terms = build_task(make_draft(min_improvement=0.004321))
-    assert "4,321" in TaskReview(1, spec.name, terms, None, spec).describe()
+    assert "0.004321" in TaskReview(1, spec.name, terms, None, spec).describe()
+
+
+@pytest.mark.parametrize(("seats", "voters", "survived"), [(2, 64, 0), (4, 64, 1), (9, 64, 4), (20, 7, 3)])
+def test_fault_tolerance_is_shown_before_approval(seats: int, voters: int, survived: int) -> None:
+    spec, _ = build_task(make_draft())
+    terms = spec.build_terms(min_seats=seats, voters=voters)
+    assert f" {survived} dishonest" in TaskReview(1, spec.name, terms, None, spec).describe()
 
 
 def test_draft_enables_gradient_averaging_only_with_one_inner_round() -> None:

@@ -116,6 +116,7 @@ def test_inner_tier_gets_the_policy_digest_approved_on_chain(sim: Sim) -> None:
 
 
 def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim.chain.earlier = dict.fromkeys(range(1, 12), replace(sim.chain.round(1, 1), phase=Phase.ABORTED))
     monkeypatch.setattr(global_sim, "ROUND", 12)
     sim.chain.rounds_played = 3
 
@@ -500,14 +501,42 @@ def test_substituted_adapters_are_not_attested(sim: Sim) -> None:
     assert refusal_code(send(sim, ATTEST, sim.nodes[sim.chain.voters[2]])) == "hub_unavailable"
 
 
+def finalize(sim: Sim, monkeypatch: pytest.MonkeyPatch, digest: str) -> None:
+    """End the round with this model. The next one has the same proposals."""
+    chain, number = sim.chain, global_sim.ROUND
+    chain.earlier[number] = replace(chain.round(1, number), phase=Phase.FINAL, aggregate_digest=digest)
+    chain.parent_digest = digest
+    monkeypatch.setattr(global_sim, "ROUND", number + 1)
+
+
+def test_true_aggregate_of_a_forged_parent_is_not_used(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    attested = send(sim, ATTEST, attesting(sim))
+    assert isinstance(attested, AttestReply)
+    sim.chain.artifacts[forged := sha256_digest(make_adapter(99))] = make_adapter(99)
+    finalize(sim, monkeypatch, forged)
+    # A mean does not depend on the parent.
+    finalize(sim, monkeypatch, attested.attestation.aggregate_digest)
+    sim.chain.proposers = sim.chain.voters
+
+    for phase, kind in (
+        (Phase.TRAINING, TrainRequest),
+        (Phase.COMMITTING, CommitRequest),
+        (Phase.ATTESTING, AttestRequest),
+    ):
+        sim.chain._enter(phase)
+        for node in sim.nodes.values():
+            assert refusal_code(send(sim, kind(task=1, round=3, grant=GRANT), node)) == "aggregate_mismatch"
+            assert forged not in node.fetched
+
+
 def test_what_a_voter_attested_is_its_parent_in_the_next_round(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     voter = attesting(sim)
     attested = send(sim, ATTEST, voter)
     assert isinstance(attested, AttestReply)
-    monkeypatch.setattr(global_sim, "ROUND", 2)
-    sim.chain.parent_digest, sim.chain.proposers = attested.attestation.aggregate_digest, (voter.address,)
+    finalize(sim, monkeypatch, attested.attestation.aggregate_digest)
+    sim.chain.proposers = (voter.address,)
     sim.chain._enter(Phase.TRAINING)
     voter.fetched.clear()
 

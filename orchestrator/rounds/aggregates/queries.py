@@ -1,0 +1,75 @@
+"""Finds forged rounds. No verdict is stored, so it follows reorganisations, rebuilds and voided rounds."""
+
+import logging
+from collections.abc import Sequence
+from functools import cached_property
+
+from sqlalchemy import select
+
+from contracts.api.lineage import hash_aggregate_inputs
+from orchestrator.chain.projection.document_kinds import Label
+from orchestrator.chain.projection.documents import DocumentStore
+from orchestrator.chain.projection.state import RoundState, build_state_key
+from orchestrator.chain.projection.tables import LABELS
+from orchestrator.common.clock import Clock
+from orchestrator.database import Database, Repository
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.rounds.aggregates.tables import AggregateRecord
+
+logger = logging.getLogger(__name__)
+
+_DIFFERING = (
+    select(AggregateRecord)
+    .join(LABELS, LABELS.c.key == AggregateRecord.key)
+    .where(LABELS.c.label == Label.MODEL, LABELS.c.value != AggregateRecord.digest)
+)
+
+
+class AggregateRepository(Repository):
+    """Compares the coordinators' aggregates with the projection."""
+
+    @cached_property
+    def mismatches(self) -> list[tuple[RoundState, AggregateRecord]]:
+        """The final rounds, not voided, for which the hub computed another model, by task and round."""
+        records = {each.key: each for each in self._session.scalars(_DIFFERING)}
+        states = DocumentStore(self._session).get_many(RoundState, records) if records else []
+        pairs = ((state, records[build_state_key(state)]) for state in states if not state.is_voided)
+        return [(state, record) for state, record in pairs if record.inputs_digest == _hash_inputs(state)]
+
+    @cached_property
+    def forged_rounds(self) -> dict[int, int]:
+        """The first forged round of each task that has one."""
+        return {state.task: state.round for state, _ in reversed(self.mismatches)}
+
+    def is_usable(self, state: RoundState) -> bool:
+        """Return whether a final round's model is neither voided, nor forged, nor built on a forged one."""
+        forged = self.forged_rounds.get(state.task)
+        return not state.is_voided and (forged is None or state.round < forged)
+
+    def list_unchecked(self, states: Sequence[RoundState]) -> list[int]:
+        """Return the numbers of those final rounds whose aggregate no coordinator has reported."""
+        query = select(AggregateRecord).where(AggregateRecord.key.in_(map(build_state_key, states)))
+        inputs = {each.key: each.inputs_digest for each in self._session.scalars(query)}
+        return [each.round for each in states if inputs.get(build_state_key(each)) != _hash_inputs(each)]
+
+
+def announce_forged_rounds(database: Database, clock: Clock) -> None:
+    """Emit one `round.forged` event for each forged round, which also reaches the webhooks."""
+    with database.read() as unit:
+        if all(record.is_announced for _, record in unit[AggregateRepository].mismatches):
+            return
+    with database.write() as unit:
+        for state, record in unit[AggregateRepository].mismatches:
+            if not record.is_announced:
+                record.is_announced = True
+                logger.error(
+                    "round %d of task %d is forged; the council must void it", state.round, state.task
+                )
+                facts = {"aggregate_digest": state.aggregate_digest, "computed_digest": record.digest}
+                event = Announcement("round.forged", state.task, state.round, facts=facts)
+                unit[StreamRepository].append(event, clock.now_unix_s())
+
+
+def _hash_inputs(state: RoundState) -> str:
+    return hash_aggregate_inputs(state.parent_digest, state.accepted)

@@ -1,0 +1,91 @@
+"""Two of three voters attest a model of their own, against real nodes, hub and contracts."""
+
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from collegium.system.clock import SystemClock
+from collegium.verify import verify_task
+from contracts.protocol.governance_actions import VoidRound
+from contracts.protocol.phase import Phase
+from tests.chain.hub_on_anvil import hub_on
+from tests.chain.test_compressed_rounds import SPEC, TASK, Consortium
+from tests.chain.world import World
+from tests.support.orchestrator_server import serving
+from tests.support.task_specs import changed
+from tier_global.coordinator.aggregates import AggregatePublisher
+from tier_global.errors import AggregateMismatchError
+from tier_global.node.database import NodeDatabase
+from tier_global.node.status import find_alerts
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.exchange import AttestRequest, TrainRequest
+
+MOMENTUM = {"name": "nesterov", "momentum_millionths": 100_000, "learning_rate_millionths": 700_000}
+
+
+@pytest.fixture
+def consortium(make_world: Callable[..., World], tmp_path: Path) -> Iterator[Consortium]:
+    spec = changed(SPEC, aggregation={"rule": "mean"}, outer_optimiser=MOMENTUM)
+    with hub_on(make_world(groups=(1, 2, 3)), tmp_path) as hub, serving(hub) as url:
+        yield Consortium(hub, url, tmp_path, spec, rounds=3)
+
+
+def forge(consortium: Consortium, number: int, digest: str) -> None:
+    """Finalize a round with this digest, while no coordinator runs. The first node stays honest."""
+    world = consortium.world
+    consortium.vote(number)
+    for index, reply in enumerate(consortium.ask_all(AttestRequest, number, Phase.ATTESTING)):
+        message = reply.attestation.model_copy(update={"aggregate_digest": digest} if index else {})
+        consortium.api.attest(
+            message, message.sign(world.deployment.rounds_domain, world.nodes[message.node].key)
+        )
+    consortium.await_phase(number, Phase.FINAL)
+
+
+def list_alerts(consortium: Consortium, node: str) -> list[int]:
+    chain = JsonRpcChainView(consortium.world.anvil.rpc_url, consortium.world.deployment)
+    with NodeDatabase(consortium.folder / node / "node.sqlite") as database:
+        return [each.round for each in find_alerts(chain, database)]
+
+
+def test_everyone_stops_at_a_forged_model_and_resumes_once_it_is_voided(consortium: Consortium) -> None:
+    world, api = consortium.world, consortium.api
+    honest, newcomer, _ = world.nodes
+    consortium.play(1)
+    good = world.views.task(TASK).parent_digest
+    # The hardest forgery to notice: a model that every node has verified before.
+    forge(consortium, 2, good)
+    consortium.await_phase(3, Phase.TRAINING)
+    shutil.rmtree(consortium.folder / newcomer)
+
+    assert list_alerts(consortium, honest) == [2]
+    for node in (honest, newcomer) * 2:
+        assert consortium.send(node, TrainRequest, 3).code == "aggregate_mismatch"
+        assert list_alerts(consortium, node) == [2]
+    with pytest.raises(AggregateMismatchError):
+        AggregatePublisher(api, consortium.folder / "coordinator", SystemClock()).store(api.round(TASK, 3))
+    assert api.aggregate_checks(TASK).forged_round == 2
+
+    world.execute_action(VoidRound(task=TASK, round=2))
+    assert list_alerts(consortium, honest) == []
+    consortium.play(4)
+
+    assert api.aggregate_checks(TASK).model_dump() == {"forged_round": None, "unchecked_rounds": ()}
+    token = consortium.hub.tokens["auditor"]
+    assert verify_task(world.anvil.rpc_url, consortium.url, world.deployment, TASK, token=token).ok
+
+
+def test_node_that_cannot_check_its_parent_does_not_train(consortium: Consortium) -> None:
+    consortium.play(1)
+    voter, newcomer, _ = consortium.world.nodes
+    shutil.rmtree(consortium.folder / newcomer)
+    withheld = consortium.api.round(TASK, 1).proposals[0].adapter_digest
+    for file in list(consortium.folder.rglob(f"*{withheld[8:]}")):
+        file.unlink()
+    consortium.await_phase(2, Phase.TRAINING)
+
+    assert consortium.send(newcomer, TrainRequest, 2).code == "hub_unavailable"
+    assert list_alerts(consortium, newcomer) == []
+    consortium.ask(voter, TrainRequest, 2)
