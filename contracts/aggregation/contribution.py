@@ -119,6 +119,24 @@ def aggregate_slices(
     total = _total(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
     # With norm clipping, the parent receives the weight that was clipped away.
     shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
+    return _combine(rule, shares, total, parent)
+
+
+def interpolate_slices(
+    rule: AggregationRule, parent: Tensors, adapter: Tensors, step: float
+) -> Iterator[NamedTensor]:
+    """Yield ``parent + step * (adapter - parent)`` as ``(name, values)`` pairs, in the space of ``rule``.
+
+    Raises:
+        InvalidAdapterError: Names, shapes or dtypes differ from the parent's, or a value is not finite.
+    """
+    _require_same_layout(adapter, parent)
+    return _combine(rule, [(parent, 1 - step), (adapter, step)], 1.0, parent)
+
+
+def _combine(
+    rule: AggregationRule, shares: Sequence[tuple[Tensors, float]], total: float, parent: Tensors
+) -> Iterator[NamedTensor]:
     points, coefficients = zip(*(share for share in shares if share[1]), strict=True)
     if rule.space == "factors":
         return map_slices(lambda some_N: weighted_mean(some_N, coefficients, total), points)

@@ -19,7 +19,7 @@ _MAX_CUBED_RANKS = 1 << 29
 """Limit on the sum of rank³ over all modules.
 
 Refitting a module takes O(rank³) time even if its tensors are tiny. At the limit, 16 proposals take a minute,
-and each voter aggregates them 17 times.
+and each voter also refits every proposal by itself.
 """
 
 

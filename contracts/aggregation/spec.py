@@ -2,8 +2,7 @@
 
 Every numeric parameter is an integer with its unit in its name, so that a spec has one canonical form and
 every machine starts from the same number. Each rule is implemented in the module of the same name, which also
-documents its behaviour below ``min_contributions``. That case is common, because of leave-one-out scoring and
-refused proposals.
+documents its behaviour below ``min_contributions``. That case is common, because proposals can be refused.
 """
 
 from typing import Annotated, Literal, Self

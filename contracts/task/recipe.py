@@ -10,19 +10,28 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.aggregation.contribution import MAX_WEIGHT, Contribution, aggregate_slices, select_distinct
+from contracts.aggregation.contribution import (
+    MAX_WEIGHT,
+    Contribution,
+    aggregate_slices,
+    interpolate_slices,
+    select_distinct,
+)
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import Digest, sha256_digest
 from contracts.task import TaskSpec
 
+SCORE_STEP = 0.25
+"""The fraction of a proposal's update that voters add to the parent to score it (ADR 0104)."""
+
 
 class Recipe(BaseModel):
-    """An adapter described as the aggregate of some proposals, without the outer optimiser.
+    """An adapter described as a step towards one proposal, or as an aggregate without the outer optimiser.
 
     Attributes:
         proposals: The proposal files' digests, in ascending order of their nodes' addresses.
-        weights: Each proposal's weight in the task's aggregation rule. None stands for a single proposal as
-            it is, to which no rule is applied.
+        weights: Each proposal's weight in the task's aggregation rule. None stands for the parent plus
+            `SCORE_STEP` of a single proposal's update, whatever the rule.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -62,7 +71,8 @@ class Recipe(BaseModel):
             NonFiniteError: The aggregate contains NaN or infinity.
         """
         if self.weights is None:
-            return spec.manifest.iter_chunks(proposals[self.proposals[0]])
+            step = interpolate_slices(spec.aggregation, parent, proposals[self.proposals[0]], SCORE_STEP)
+            return spec.manifest.encode_slices(step)
         # Only the order of the nodes matters, so their positions stand in for their addresses.
         contributions = [
             Contribution(hex(position), digest, proposals[digest], weight)

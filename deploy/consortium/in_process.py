@@ -158,7 +158,9 @@ class InProcessConsortium:
         return scoring.load_proposal_entry(state.files, self._spec, state.parent, node, digest)
 
     def _vote(self, state: "_Round", node: str, entries: Sequence[scoring.ProposalEntry]) -> tuple[int, ...]:
-        vote = scoring.score_proposals(state.parent, entries, node, partial(self._evaluate, state, node))
+        vote = scoring.score_proposals(
+            state.files, self._spec, state.parent, entries, node, partial(self._evaluate, state, node)
+        )
         if math.isnan(vote.losses_nats[state.parent.digest]):
             raise InvalidInputError(
                 f"{state.names[node]} cannot vote: too few held-out records fit the task and form groups "

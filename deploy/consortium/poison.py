@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.digests import sha256_digest
-from contracts.job import Job, JobFiles
+from contracts.job import PARENT, Job, JobFiles
 from contracts.task.parent import extract_adapter
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
@@ -33,10 +33,8 @@ class PoisoningBackend(LocalTierBackend):
         _scale_update(job, files, out, "poison")
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
-        """Claim that every proposal increases the loss by eight nats, without evaluating anything."""
-        losses_nats = {name: CLAIMED_HARM_NATS if name == "all" else 0.0 for name in job.candidates}
-        # If the parent looked better, the node would search for a single harmful proposal and spare the rest.
-        return EvaluationResult({"parent": CLAIMED_HARM_NATS, **losses_nats})
+        """Claim that every candidate increases the loss by eight nats, without evaluating anything."""
+        return EvaluationResult({PARENT: 0.0} | dict.fromkeys(job.candidates, CLAIMED_HARM_NATS))
 
 
 class BreakingBackend(LocalTierBackend):

@@ -50,7 +50,6 @@ DEMO = Profile(
         "rounds": 3,
         "proposers": 3,
         "min_seats": 4,
-        "tolerance_micronats": 250_000,
         # A phase ends as soon as all messages are in. The limits are generous for busy machines.
         "training_s": 900,
         "committing_s": 900,

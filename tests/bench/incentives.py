@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS
+from contracts.task.recipe import SCORE_STEP
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.protocol_examples import address, terms_with
@@ -25,7 +26,6 @@ SEEDS = (1,) if TINY else (101, 102, 103)
 TERMS = terms_with(**DEFAULT_TERMS)
 DEVIATOR = address(1)
 MAX_PAY_RATIO = 1.5
-SCORE_STEP = 0.5
 FEATURES, CLASSES = 20, 5
 TRAIN_EXAMPLES, HELDOUT_EXAMPLES = 2_000, 200
 STEPS, BATCH_SIZE, LEARNING_RATE = 10, 96, 0.3

@@ -25,8 +25,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol.absence import AbsenceReason
-from contracts.protocol.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
-from contracts.protocol.settlement import is_majority
+from contracts.protocol.messages import Attestation, Opening, Reveal
 from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
@@ -61,7 +60,6 @@ from tier_global.rounds.exchange import (
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.scoring import (
     Candidate,
-    Vote,
     describe_next_parent,
     improvement_micronats,
     load_proposal_entry,
@@ -338,14 +336,9 @@ class Node:
             for proposal in work.view.proposals
         ]
         started_unix_s = self._clock.now_unix_s()
-        withheld = sum(entry.sentinel_micronats == UNAVAILABLE_SCORE for entry in entries)
-        if withheld and not is_majority(len(entries) - withheld, len(work.view.proposers)):
-            # Scores are relative to the other proposals, so the hub must not select which ones this voter
-            # sees.
-            log.warning("the hub served too few of the round's adapters; this vote scores none of them")
-            scored = Vote((UNAVAILABLE_SCORE,) * len(entries), {})
-        else:
-            scored = score_proposals(work.parent, entries, self._address, partial(self._evaluate, work))
+        scored = score_proposals(
+            files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
+        )
         reveal = Reveal(
             node=self._address,
             task=work.request.task,

@@ -29,8 +29,10 @@ def release_loss_sums(
     """
     middle, candidates = max_loss_nats / 2, losses_PA.shape[1] - 1
     max_norm = settings.vote_clip_nats * math.sqrt(max(1, candidates))
-    differences = losses_PA[:, 1:] - losses_PA[:, :1]
-    differences *= max_norm / np.maximum(np.linalg.norm(differences, axis=1, keepdims=True), max_norm)
+    # Clipping their norm instead would let one large difference shrink those of the other candidates.
+    differences = (losses_PA[:, 1:] - losses_PA[:, :1]).clip(
+        -settings.vote_clip_nats, settings.vote_clip_nats
+    )
     sums_V = np.array([len(losses_PA), (losses_PA[:, 0] - middle).sum(), *differences.sum(axis=0)])
     # Divided by these scales, one patient's values have an L2 norm of at most 1.
     limits, shares = np.array([1, middle, max_norm]), [_COUNT_SHARE, _PARENT_SHARE, _DIFFERENCES_SHARE]

@@ -29,7 +29,7 @@ from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 
 MAX_CACHED_FILES = 2 * MAX_CONTRIBUTIONS + 2
-"""Fits the largest vote: the parent, the proposals, their aggregate and its leave-one-out variants."""
+"""Fits the largest vote: the parent, the proposals, a step towards each, and their aggregate."""
 _MAX_DECODED_BYTES = 128 << 20
 """Proposals are decoded once, into memory, up to this total size. Above it, each aggregate decodes them."""
 
@@ -125,7 +125,7 @@ class AdapterLoader:
             for name, recipe in sorted(request.recipes.items()):
                 check_permitted()
                 files[name] = self._aggregate(recipe, distinct[PARENT], proposals)
-        # Rules such as Krum give the same adapter for many recipes.
+        # A proposal that changes nothing gives the parent again.
         names = {self._parent.digest: PARENT}
         for name, file in files.items():
             if file is not None and file.digest not in names:

@@ -84,14 +84,14 @@ def test_evaluate_job_scores_parent_and_candidates(world: LocalWorld, trained: P
     candidate = trained / "adapter.safetensors"
     done = run(
         *world.job("evaluate", tmp_path),
-        *("--candidate", f"all={candidate}", "--candidate", f"without-0={world.initial_adapter_file}"),
+        *("--candidate", f"all={candidate}", "--candidate", f"step-0={world.initial_adapter_file}"),
     )
     assert (done.returncode, done.stderr) == (0, "")
     report = report_in(tmp_path)
     losses = report["losses_nats"]
     assert isinstance(losses, dict)
-    assert losses.keys() == {"parent", "all", "without-0"}
-    assert losses["parent"] == losses["without-0"] != losses["all"]
+    assert losses.keys() == {"parent", "all", "step-0"}
+    assert losses["parent"] == losses["step-0"] != losses["all"]
     # No site has five records of a label, so all are pooled.
     assert (report["sites"], report["records"], report["strata"]) == (2, 16, 0)
     # No per-hospital count appears in what leaves the network.

@@ -63,9 +63,7 @@ def test_only_the_first_adapter_is_broken(tmp_path: Path, job: Job, round_number
 
 
 def test_it_claims_that_every_proposal_does_eight_nats_of_harm(tmp_path: Path, job: Job) -> None:
-    candidates = dict.fromkeys(["all", "without-0"], ZERO_DIGEST)
+    candidates = dict.fromkeys(["all", "step-0"], ZERO_DIGEST)
     vote = Job(kind="evaluate", spec=job.spec, parent_digest=ZERO_DIGEST, candidates=candidates)
     losses = poison.PoisoningBackend(tmp_path).evaluate(vote, {}, tmp_path).losses_nats
-    assert losses["without-0"] - losses["all"] == -8.0
-    assert set(losses) == {"parent", "all", "without-0"}
-    assert losses["all"] == losses["parent"]
+    assert losses == {"parent": 0.0, "all": 8.0, "step-0": 8.0}

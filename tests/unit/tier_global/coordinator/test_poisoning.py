@@ -69,7 +69,7 @@ def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
     assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]
 
 
-def test_compressed_poisons_that_mask_each_other_are_evaluated_alone(tmp_path: Path) -> None:
+def test_compressed_poisons_do_not_mask_each_other(tmp_path: Path) -> None:
     sim = Sim(tmp_path, nodes=5, proposers=5, spec=changed(SPEC, compression={"method": "quantized_delta"}))
     nodes = list(sim.nodes.values())
     nodes[0].inner.step = nodes[1].inner.step = 100.0
@@ -78,7 +78,6 @@ def test_compressed_poisons_that_mask_each_other_are_evaluated_alone(tmp_path: P
 
     standings = [sim.chain.tallies[node].standing for node in sim.nodes]
     assert standings == [Standing.REFUSED] * 2 + [Standing.ACCEPTED] * 3
-    assert "alone-0" in nodes[-1].inner.evaluated
 
 
 def make_poisoned_sim(
@@ -88,10 +87,10 @@ def make_poisoned_sim(
     sim = Sim(folder, nodes=networks, proposers=networks)
     hostile, late = next(iter(sim.nodes)), list(sim.nodes)[networks - num_late :]
 
-    def voting(parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
+    def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
         if voter == hostile:
             return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
-        return score_proposals(parent, entries, voter, evaluate)
+        return score_proposals(files, spec, parent, entries, voter, evaluate)
 
     sim.nodes[hostile].inner.step = poison
     monkeypatch.setattr("tier_global.node.node.score_proposals", voting)

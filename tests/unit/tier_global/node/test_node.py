@@ -357,8 +357,8 @@ def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
     assert scores[other] == 0  # its own
     assert scores[third] == BROKEN_SCORE
     assert abs(scores[one]) <= 8_000_000
-    # Its own proposal is in the aggregates but is not scored; the broken one is in none.
-    assert voter.inner.evaluated == ["all", f"without-{order.index(one)}"]
+    # Its own proposal is in the aggregate but is not scored; the broken one is not evaluated.
+    assert voter.inner.evaluated == [f"step-{order.index(one)}", "all"]
 
 
 def test_missing_or_substituted_adapters_are_scored_unavailable(sim: Sim) -> None:
@@ -374,8 +374,8 @@ def test_missing_or_substituted_adapters_are_scored_unavailable(sim: Sim) -> Non
     assert voter.stored_scores()[1:] == (UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
 
 
-@pytest.mark.parametrize(("withheld", "scored"), [(1, 2), (2, 0)])
-def test_a_voter_scores_only_if_it_has_most_drawn_proposals(sim: Sim, withheld: int, scored: int) -> None:
+@pytest.mark.parametrize(("withheld", "scored"), [(1, 2), (2, 1)])
+def test_a_voter_scores_the_proposals_that_it_has(sim: Sim, withheld: int, scored: int) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     adapters = [make_adapter(seed) for seed in (1, 2, 3)]
     propose_others(sim, dict(zip(sim.chain.proposers, adapters, strict=True)))
@@ -474,7 +474,7 @@ def test_attestation_reuses_the_evaluated_losses(sim: Sim) -> None:
     assert recover_signer(reply.attestation.digest(DOMAIN), reply.signature) == voter.address
 
 
-def test_attestation_after_a_rejection_reuses_the_leave_one_out_loss(sim: Sim) -> None:
+def test_attestation_after_a_rejection_evaluates_the_accepted_proposals(sim: Sim) -> None:
     voter = attesting(sim)
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
@@ -483,7 +483,7 @@ def test_attestation_after_a_rejection_reuses_the_leave_one_out_loss(sim: Sim) -
     assert isinstance(reply, AttestReply)
     # One adapter is left; the mean of one is that adapter.
     assert reply.attestation.aggregate_digest == sha256_digest(make_adapter(2))
-    assert voter.inner.jobs["evaluate"] == 1
+    assert voter.inner.jobs["evaluate"] == 2
 
 
 def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:

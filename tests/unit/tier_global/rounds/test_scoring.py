@@ -10,6 +10,7 @@ import pytest
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.parent import read_parent
+from contracts.task.recipe import SCORE_STEP
 from tests.support.global_sim import (
     INITIAL_ADAPTER,
     MANIFEST,
@@ -19,7 +20,6 @@ from tests.support.global_sim import (
     loss_nats,
     make_adapter,
 )
-from tier_global.errors import InnerJobTimeoutError
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import (
     Candidate,
@@ -60,20 +60,18 @@ def at_levels(*levels: float) -> list[ProposalEntry]:
 
 
 class FakeVoter:
-    """A voter with one loss function per permitted job; any further job times out."""
+    """A voter with a loss function instead of hospitals."""
 
-    def __init__(self, *losses: Callable[[bytes], float], node: str = "") -> None:
-        self._losses = losses or (loss_nats,) * 4
+    def __init__(self, loss: Callable[[bytes], float] = loss_nats, node: str = "") -> None:
+        self._loss = loss
         self._node = node
         self.jobs: list[list[str]] = []
 
     def scores(self, entries: Sequence[ProposalEntry]) -> tuple[int, ...]:
-        return score_proposals(PARENT, entries, self._node, self._evaluate).scores_micronats
+        return score_proposals(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
 
     def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
-        if len(self.jobs) == len(self._losses):
-            raise InnerJobTimeoutError("late")
-        loss = self._losses[len(self.jobs)]
+        loss = self._loss
         self.jobs.append([each.name for each in candidates])
         # Applies the same limits as a hospital.
         offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(owner_cell="", reference=""))
@@ -89,29 +87,39 @@ class FakeVoter:
         return losses
 
 
-def test_normal_vote_evaluates_full_and_leave_one_out_aggregates_in_one_job() -> None:
-    voter = FakeVoter()
-    assert voter.scores(at_levels(0.1, 0.2, 0.6)) == (-100_000, -50_000, 150_000)
-    assert voter.jobs == [["parent", "all", "without-0", "without-1", "without-2"]]
+def test_score_is_the_gain_of_a_fixed_step() -> None:
+    start = adapter_level(INITIAL_ADAPTER)
+    scores = FakeVoter().scores(at_levels(start + 0.4, start, start - 0.2))
+    assert scores == pytest.approx((400_000 * SCORE_STEP, 0, -200_000 * SCORE_STEP), abs=1)
 
 
-def test_the_only_proposal_is_compared_with_the_parent() -> None:
-    voter = FakeVoter()
-    assert voter.scores(at_levels(adapter_level(INITIAL_ADAPTER) + 0.25)) == (250_000,)
-    assert voter.jobs == [["parent", "all"]]
+@pytest.mark.parametrize(
+    "others", [(0.9,), (0.5, 0.5), (100, -100), (1e30, 6e4), tuple(place / 32 for place in range(14))]
+)
+def test_no_proposal_changes_the_score_of_another(others: tuple[float, ...]) -> None:
+    levels = (0.1, 0.5, *others)
+    alone = [FakeVoter().scores(at_levels(level))[0] for level in levels]
+    assert list(FakeVoter().scores(at_levels(*levels))) == alone
 
 
-def test_equal_adapters_count_once_and_add_nothing() -> None:
-    assert FakeVoter().scores(at_levels(0.5, 0.5, 0.1)) == (0, 0, -200_000)
+def test_opposite_noise_scores_below_zero() -> None:
+    assert max(FakeVoter().scores(at_levels(0.5, 100, -100))[1:]) < -1_000_000
 
 
-def test_own_proposal_is_not_evaluated_or_scored() -> None:
+@pytest.mark.parametrize("node", [NODES[0], ""])
+def test_the_largest_vote_is_one_job(node: str) -> None:
+    voter = FakeVoter(node=node)
+    voter.scores(at_levels(*range(14), 100, 200))
+    assert list(map(len, voter.jobs)) == [16]
+
+
+def test_own_proposal_is_not_scored() -> None:
     voter = FakeVoter(node=NODES[0])
-    assert voter.scores(at_levels(0.1, 0.5)) == (0, 200_000)
-    assert voter.jobs == [["parent", "all", "without-1"]]
+    assert voter.scores(at_levels(0.1, 0.5))[0] == 0
+    assert voter.jobs == [["step-1", "all"]]
 
 
-def test_unusable_proposals_are_excluded_from_the_aggregates() -> None:
+def test_unusable_proposals_get_sentinels() -> None:
     broken = b"these bytes have a digest, and they are no adapter"
     unusable = [
         entry(NODES[1], sha256_digest(broken), broken),
@@ -123,27 +131,17 @@ def test_unusable_proposals_are_excluded_from_the_aggregates() -> None:
     assert FakeVoter().scores(at_levels(0.5) + unusable) == FakeVoter().scores(at_levels(0.5)) + sentinels
 
 
-@pytest.mark.parametrize("poisons", [(1e30,), (1e30, 2e30), (1e30, -1e30)])
-def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: tuple[float, ...]) -> None:
-    assert FakeVoter().scores(at_levels(0.1, 0.5, *poisons)) == (
-        -200_000,
-        200_000,
-        *[BROKEN_SCORE] * len(poisons),
-    )
-
-
 def test_a_loss_never_makes_a_proposal_broken() -> None:
     def brittle(data: bytes) -> float:
         return math.nan if adapter_level(data) < -0.1 else loss_nats(data)
 
-    voter = FakeVoter(brittle, brittle, brittle)
-    assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, -8_000_000, -8_000_000)
+    assert FakeVoter(brittle).scores(at_levels(0.1, -9)) == (*FakeVoter().scores(at_levels(0.1)), -8_000_000)
 
 
 def test_file_above_the_magnitude_limit_is_broken_without_evaluation() -> None:
     voter = FakeVoter(lambda _: math.nan)
     assert voter.scores(at_levels(0.5, 1e9)) == (UNAVAILABLE_SCORE, BROKEN_SCORE)
-    assert voter.jobs == [["parent", "all"]]
+    assert voter.jobs == [["step-0", "all"]]
 
 
 def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
@@ -153,54 +151,11 @@ def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
     def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
         return {each.digest: 1.0 for each in (parent, *candidates)}
 
-    assert score_proposals(parent, children, "", evaluate).scores_micronats == (0, 0)
-
-
-@pytest.mark.parametrize("poisons", [(100,), (100, 200)])
-def test_a_finite_poison_changes_no_honest_score_and_is_not_broken(poisons: tuple[float, ...]) -> None:
-    voter = FakeVoter()
-    assert voter.scores(at_levels(0.1, 0.5, *poisons)) == (-200_000, 200_000, *[-8_000_000] * len(poisons))
-    assert len(voter.jobs) <= 1 + len(poisons)
-
-
-def test_complementary_specialists_are_not_mistaken_for_poison() -> None:
-    assert FakeVoter().scores(at_levels(-1, 3, 100, 200)) == (2_000_000, 2_000_000, -8_000_000, -8_000_000)
-
-
-def test_slow_poison_does_not_prevent_the_vote() -> None:
-    assert FakeVoter(loss_nats).scores(at_levels(0.1, 0.5, 100))[2] == -8_000_000
-
-
-FIFTEEN = tuple(place / 32 for place in range(15))
-
-
-@pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 1)])
-def test_candidates_above_the_hospital_limit_are_split_into_jobs(last: float, node: str, jobs: int) -> None:
-    voter, levels = FakeVoter(node=node), (*FIFTEEN, last)
-    added = [1e6 * (level - sum(levels) / 16) / 15 for level in levels]
-    assert voter.scores(at_levels(*levels))[1:] == pytest.approx(added[1:], abs=1)
-    assert len(voter.jobs) == jobs
-
-
-def test_proposer_cannot_force_extra_jobs_that_make_a_voter_time_out() -> None:
-    entries = at_levels(*FIFTEEN, 1.01)
-    assert FakeVoter(loss_nats, node=NODES[0]).scores(entries) == FakeVoter(node=NODES[0]).scores(entries)
-    assert FakeVoter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
-    with pytest.raises(InnerJobTimeoutError):
-        FakeVoter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
-
-
-def test_poison_whose_aggregates_have_no_loss_does_not_prevent_the_vote() -> None:
-    def overflowing(data: bytes) -> float:
-        return math.nan if adapter_level(data) > 1 else loss_nats(data)
-
-    voter = FakeVoter(overflowing, overflowing)
-    assert voter.scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
+    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
 
 
 def test_voter_that_cannot_evaluate_the_parent_marks_nothing_broken() -> None:
     assert FakeVoter(lambda _: math.nan).scores(at_levels(0.5, 2)) == (UNAVAILABLE_SCORE,) * 2
-    assert BROKEN_SCORE not in FakeVoter(loss_nats, lambda _: math.nan).scores(at_levels(0.1, 0.5, 100))
 
 
 @pytest.mark.parametrize(

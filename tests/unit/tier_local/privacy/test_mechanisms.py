@@ -91,6 +91,12 @@ def test_the_worst_proposal_moves_a_vote_by_at_most_the_accounted_amount(
     assert np.linalg.norm(np.linalg.solve(effects_of_noise, change)) < 1.0001 / SETTINGS.vote_noise_multiplier
 
 
+def test_a_ruinous_candidate_does_not_shrink_the_gain_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(votes, "sample_gaussian", lambda size, _: np.zeros(size))
+    _, sums_A = votes.release_loss_sums(np.array([[1.0, 0.9, 8.0]]), 8, SETTINGS)
+    assert sums_A == pytest.approx([1.0, 0.9, 1.0 + SETTINGS.vote_clip_nats])
+
+
 def test_masks_cancel_only_in_the_whole_sum() -> None:
     identities = [Identity(name, rsa.generate_private_key(65537, 2048)) for name in "abc"]
     sessions = {each.site: MaskingSession(each, "work", 1) for each in identities}

@@ -42,7 +42,7 @@ SUMS = LossSums.from_stratum_sums(StratumSums.zeros(len(SPEC.data.labels)))
 
 
 def make_job(kind: JobKind) -> Job:
-    candidates = {"without-0": ZERO_DIGEST} if kind == "evaluate" else {}
+    candidates = {"step-0": ZERO_DIGEST} if kind == "evaluate" else {}
     return Job(kind=kind, spec=SPEC, parent_digest=ZERO_DIGEST, candidates=candidates)
 
 
@@ -137,10 +137,10 @@ def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
         ("train", VoteReply(sums={"parent": SUMS})),
         ("evaluate", AcceptanceReply()),
         ("evaluate", VoteReply(sums={"parent": SUMS})),
-        ("evaluate", VoteReply(sums={"parent": SUMS, "without-0": SUMS, "without-1": SUMS})),
+        ("evaluate", VoteReply(sums={"parent": SUMS, "step-0": SUMS, "step-1": SUMS})),
         (
             "evaluate",
-            VoteReply(sums={"parent": SUMS, "without-0": LossSums.from_stratum_sums(StratumSums.zeros(1))}),
+            VoteReply(sums={"parent": SUMS, "step-0": LossSums.from_stratum_sums(StratumSums.zeros(1))}),
         ),
     ],
 )
@@ -149,7 +149,7 @@ def test_reply_to_another_request_is_a_failure(kind: JobKind, reply: Reply, tmp_
 
 
 def test_sums_for_all_adapters_are_a_valid_reply(tmp_path: Path) -> None:
-    reply = VoteReply(sums={"parent": SUMS, "without-0": SUMS})
+    reply = VoteReply(sums={"parent": SUMS, "step-0": SUMS})
     assert fetched(reply, TransportDouble(), tmp_path, "evaluate").keys() == reply.sums.keys()
 
 

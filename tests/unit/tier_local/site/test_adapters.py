@@ -4,16 +4,18 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any, BinaryIO
 
+import numpy as np
 import pytest
 
 from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution
+from contracts.aggregation.factors import factor_names
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.job import PARENT
 from contracts.task.parent import Parent, next_parent, read_parent
 from contracts.task.proposal import decode_proposal
-from contracts.task.recipe import Recipe, list_proposals
+from contracts.task.recipe import SCORE_STEP, Recipe, list_proposals
 from tests.support.lora_adapters import lora_adapter
 from tests.support.site_requests import build_request
 from tests.support.task_specs import encode_proposal, task_spec
@@ -103,10 +105,35 @@ def test_site_computes_the_next_parent_and_does_not_download_it(tmp_path: Path, 
     assert [list(files) for files in site.cache.files.values()] == [[expected.digest]]
 
 
+@pytest.mark.parametrize("rule", [{"rule": "coordinate_median"}, {"rule": "krum", "byzantine": 0}])
+def test_a_step_does_not_depend_on_the_rule(tmp_path: Path, rule: dict[str, Any]) -> None:
+    site = Site(tmp_path, **rule)
+    proposal = site.contributions[0]
+    step = site.load({"step": Recipe(proposals=(proposal.digest,))}).distinct["step"]
+    for name, start in site.parent.adapter.items():
+        np.testing.assert_allclose(
+            step[name], start + SCORE_STEP * (proposal.tensors[name] - start), atol=1e-6
+        )
+
+
+def test_a_step_in_the_updates_space_scales_the_product_of_the_factors(tmp_path: Path) -> None:
+    site = Site(tmp_path, rule="mean", space="updates")
+    parent = site.parent.adapter
+    # B · A is three times the parent's, although both factors have changed their sign.
+    proposal = {name: (-6 if "lora_B" in name else -0.5) * each for name, each in parent.items()}
+    chunks = Recipe(proposals=(ZERO_DIGEST,)).iter_chunks(site.spec, parent, {ZERO_DIGEST: proposal})
+    step = MANIFEST.decode(b"".join(chunks))
+    for a, b in factor_names(parent.keys()):
+        expected = (1 + 2 * SCORE_STEP) * parent[b] @ parent[a]
+        assert np.linalg.norm(step[b] @ step[a] - expected) < 1e-3 * np.linalg.norm(expected)
+
+
 def test_identical_adapters_are_evaluated_once(tmp_path: Path) -> None:
     site = Site(tmp_path)
     one = site.recipe.proposals[:1]
-    loaded = site.load({"alone": Recipe(proposals=one), "mean": Recipe(proposals=one, weights=(1,))})
+    loaded = site.load(
+        {"alone": Recipe(proposals=one, weights=(2,)), "mean": Recipe(proposals=one, weights=(1,))}
+    )
     assert (list(loaded.distinct), loaded.aliases["mean"]) == ([PARENT, "alone"], "alone")
 
 
