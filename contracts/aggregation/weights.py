@@ -10,18 +10,21 @@ from collections.abc import Mapping, Sequence
 from statistics import median_low
 
 MAX_MEDIAN_RATIO = 2
+MIN_SITE_CAP = 25
+"""The lowest cap for hospitals, in records. Without it, five patients could weigh as much as thousands."""
 _MAX_SIZE = 1 << 32
 _FRACTION_BITS = 8
 
 
-def cap_weights(sizes: Sequence[int]) -> list[int]:
+def cap_weights(sizes: Sequence[int], min_cap: int = 1) -> list[int]:
     """Return each member's weight: its size, but at most a cap that is the same for all.
 
     The cap is twice the lower median. It is lowered further until any group of fewer than half of the members
-    has less than half of the weight, whatever sizes they state. Two members always weigh the same.
+    has less than half of the weight, whatever sizes they state. Two members weigh the same.
 
     Args:
         sizes: One size per member. 0 stands for a withheld size, which counts as the median of the others.
+        min_cap: The cap is never lower. The guarantee then needs honest members of at least this size.
 
     Example:
         ```python
@@ -31,7 +34,7 @@ def cap_weights(sizes: Sequence[int]) -> list[int]:
     median = min(median_low([size for size in sizes if size] or [1]), _MAX_SIZE)
     filled = [size or median for size in sizes]
     if len(sizes) <= 2:
-        return [median] * len(sizes)
+        return [min(size, max(median, min_cap)) for size in filled]
     descending, minority = sorted(filled, reverse=True), (len(sizes) - 1) // 2
 
     def is_too_high(cap: int) -> bool:
@@ -41,7 +44,7 @@ def cap_weights(sizes: Sequence[int]) -> list[int]:
     # A cap of 1 makes all weights equal, so it is never too high.
     caps = range(1, MAX_MEDIAN_RATIO * median + 1)
     cap = caps[bisect_left(caps, True, key=is_too_high) - 1]
-    return [min(size, cap) for size in filled]
+    return [min(size, max(cap, min_cap)) for size in filled]
 
 
 def compute_network_weights(records: Mapping[str, int]) -> dict[str, int]:

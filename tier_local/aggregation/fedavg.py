@@ -6,7 +6,7 @@ from contracts.adapter.manifest import NamedTensor, Tensors
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.refit import refit
 from contracts.aggregation.weighted_mean import weighted_mean
-from contracts.aggregation.weights import cap_weights
+from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.task import TaskSpec
 from contracts.task.training import Training
 
@@ -21,7 +21,7 @@ def compute_site_weights(training: Training, examples: Sequence[int]) -> list[in
         examples: The count that each site reported; 0 if it reported none. Such a site gets the
             median weight of the others.
     """
-    return [1] * len(examples) if training.site_weights == "equal" else cap_weights(examples)
+    return [1] * len(examples) if training.site_weights == "equal" else cap_weights(examples, MIN_SITE_CAP)
 
 
 def federated_average(

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from contracts.aggregation.weights import cap_weights
+from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.task import TaskSpec
 from tier_local.training.scoring import StratumSums
 
@@ -12,20 +12,20 @@ def compute_vote_scales(records: Sequence[int]) -> list[float]:
 
     A site without records does not count towards the cap.
     """
-    weights = iter(cap_weights([count for count in records if count]))
+    weights = iter(cap_weights([count for count in records if count], MIN_SITE_CAP))
     return [next(weights) / count if count else 1.0 for count in records]
 
 
 def restore_record_count(total: StratumSums, records: Sequence[int]) -> StratumSums:
     """Scale the total of capped sums back to the sites' number of records. No mean changes."""
-    weight = sum(cap_weights([count for count in records if count]))
+    weight = sum(cap_weights([count for count in records if count], MIN_SITE_CAP))
     return total.scale(sum(records) / weight) if weight else total
 
 
 def sum_votes(spec: TaskSpec, sums: Sequence[StratumSums]) -> StratumSums:
     """Add up the sites' loss sums for one adapter, each with its capped weight."""
     if spec.privacy is not None:
-        # A noisy count can be 1. As the cap, it would give that site's noise the weight of a whole site.
+        # Noise can make a count tiny. The lower cap would shrink the others' sums, but not that noise.
         return StratumSums.total(sums)
     records = [each.records for each in sums]
     capped = [each.scale(factor) for each, factor in zip(sums, compute_vote_scales(records), strict=True)]

@@ -48,8 +48,8 @@ def test_result_matches_central_training_on_the_joined_batches(
     network = WorldNetwork(world, spec)
     federated = network.train(2)
 
-    # The first hospital has twice the examples, so its batch counts twice.
-    joined = [[*large, *large, *small] for large, small in zip(batches[::2], batches[1::2], strict=True)]
+    # The first hospital's 40 examples are capped at 25, and the second has 20.
+    joined = [5 * [*large] + 4 * [*small] for large, small in zip(batches[::2], batches[1::2], strict=True)]
     monkeypatch.setattr(learner, "infinite_batches", lambda *_: iter(joined))
     assert network.runner._cache.learner is not None
     examples = list(dict.fromkeys(example for batch in joined for example in batch))

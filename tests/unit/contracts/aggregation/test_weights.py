@@ -25,12 +25,13 @@ def test_weights(sizes: list[int], weights: list[int]) -> None:
     assert cap_weights(sizes) == weights
 
 
+@pytest.mark.parametrize("min_cap", [1, 100])
 @pytest.mark.parametrize("members", [3, 4, 5, 8, 16])
-def test_no_stated_sizes_give_a_minority_half_of_the_weight(members: int) -> None:
+def test_no_stated_sizes_give_a_minority_half_of_the_weight(members: int, min_cap: int) -> None:
     minority = (members - 1) // 2
     honest = [100 * 2**index for index in range(members - minority)]
     for stated in combinations_with_replacement((0, 1, 300, 2**64), minority):
-        weights = cap_weights([*stated, *honest])
+        weights = cap_weights([*stated, *honest], min_cap)
         assert 2 * sum(weights[:minority]) < sum(weights)
         assert 0 < weights[minority] <= weights[-1]
 

@@ -79,7 +79,7 @@ class Sites:
         ((20, 20, 10), {}, 3),
         ((70, 20, 10), {"site_weights": "equal"}, 4),
         ((2**53, 20, 10), {}, 150 / 59),
-        ((80, 10, 0), {}, 120 / 39),
+        ((80, 10, 0), {}, 120 / 45),
         ((0, 0, 0), {}, 4),
     ],
     ids=["by examples", "equal", "capped", "one count withheld", "all counts withheld"],
@@ -166,7 +166,8 @@ def vote(folder: Path, records: tuple[int, ...], losses_nats: tuple[float, ...])
 
 
 @pytest.mark.parametrize(
-    ("records", "expected"), [((20, 30, 40), 370 / 90), ((20, 20, 10**9), 352 / 79), ((0, 20, 10**9), 4.5)]
+    ("records", "expected"),
+    [((20, 30, 40), 370 / 90), ((20, 20, 10**9), 352 / 79), ((0, 30, 10**9), 4.5), ((0, 500, 5), 65 / 30)],
 )
 def test_a_false_count_gets_at_most_half_of_a_vote(
     tmp_path: Path, records: tuple[int, ...], expected: float
