@@ -99,7 +99,7 @@ class StratumSums:
         for part in parts:
             total = cls(
                 loss_sums=total.loss_sums + part.loss_sums,
-                record_counts=total.record_counts + part.record_counts,
+                record_counts=np.add(total.record_counts, part.record_counts),
                 pooled_loss_sum=total.pooled_loss_sum + part.pooled_loss_sum,
                 pooled_records=total.pooled_records + part.pooled_records,
             )
@@ -109,7 +109,7 @@ class StratumSums:
         """Return the sums and counts as if every record counted `factor` times."""
         return StratumSums(
             self.loss_sums * factor,
-            self.record_counts * factor,
+            self.record_counts.astype(np.float64) * factor,
             self.pooled_loss_sum * factor,
             self.pooled_records * factor,
         )
