@@ -105,17 +105,13 @@ def personalize(
             intervals=intervals,
             on_progress=report,
         )
-        own, stage = (
-            SiteExamples(records.training.examples, records.heldout.examples),
-            f"training on {describe_device(device)}",
+        own = SiteExamples(records.training.examples, records.heldout.examples)
+        shared, stage = task.shared.adapter, f"training on {describe_device(device)}"
+        alone = trainer.train(initial, [own], task.rounds, partial(report, f"{ALONE}: {stage}"))
+        tuned = trainer.fine_tune(
+            shared, alone, own, task.rounds, partial(report, f"{PERSONALIZED}: {stage}")
         )
-        adapters = {
-            ALONE: trainer.train(initial, [own], task.rounds, partial(report, f"{ALONE}: {stage}")),
-            SHARED: task.shared.adapter,
-            PERSONALIZED: trainer.fine_tune(
-                task.shared.adapter, own, task.rounds, partial(report, f"{PERSONALIZED}: {stage}")
-            ),
-        }
+        adapters = {ALONE: alone, SHARED: shared, PERSONALIZED: tuned}
         comparison = evaluator.evaluate(adapters, ALONE, num_generated=_NUM_GENERATED)
     with _replace_folder(folder) as new:
         owner = Owner(name=site.site, label_offsets=None if offsets is None else offsets.tolist())

@@ -17,7 +17,9 @@ from tests.support.kind_data import Rows
 from tier_local.files import DEFAULT_CACHE
 
 _ENCODER, _COMPONENTS, _BATCH_SIZE = "sentence-transformers/all-MiniLM-L6-v2", 64, 64
-_EMBEDDINGS_FILE = DEFAULT_CACHE.with_name("bench") / f"icd-minilm-{CODES_PER_LETTER}x{_COMPONENTS}.npz"
+_EMBEDDINGS_FILE = (
+    DEFAULT_CACHE.with_name("collegium-bench") / f"icd-minilm-{CODES_PER_LETTER}x{_COMPONENTS}.npz"
+)
 
 
 def read_rows(name: str, tiny: Rows) -> Rows:

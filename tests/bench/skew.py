@@ -16,6 +16,7 @@ from pathlib import Path
 from statistics import fmean
 
 import collegium
+from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from deploy.consortium.baselines import Baselines
 from deploy.consortium.in_process import InProcessConsortium
@@ -44,10 +45,10 @@ class _Results:
     def compute_accuracy(self, model: str) -> float:
         return fmean(self.list_values(model, "accuracy"))
 
-    def mark_worse_than_alone(self, model: str) -> list[bool]:
-        pairs = zip(self.list_values(model, LOSS), self.list_values(ALONE, LOSS), strict=True)
+    def mark_worse(self, model: str, other: str) -> list[bool]:
+        pairs = zip(self.list_values(model, LOSS), self.list_values(other, LOSS), strict=True)
         # Negated so that NaN counts as worse.
-        return [not loss <= alone + _MARGIN_NATS for loss, alone in pairs]
+        return [not loss <= limit + _MARGIN_NATS for loss, limit in pairs]
 
 
 def _play(scenario: Scenario, folder: Path, results: _Results) -> None:
@@ -58,6 +59,7 @@ def _play(scenario: Scenario, folder: Path, results: _Results) -> None:
     results.is_refused += [
         each is not Standing.ACCEPTED for played in rounds for each in played.standings.values()
     ]
+    final = sum(each.phase is Phase.FINAL for each in rounds)
     trained = collegium.Run.create(folder, spec, model_cache=task.model_cache, relaxed_rules=relaxed)
     add_hospital_runs(trained, consortium, rounds[-1].model, task.columns, intervals=False)
     central = (baselines := Baselines(consortium)).train_central()
@@ -67,13 +69,19 @@ def _play(scenario: Scenario, folder: Path, results: _Results) -> None:
             baselines.read_examples(consortium.data_folders[name][name]),
         )
         tuned = baselines.trainer.fine_tune(
-            spec.manifest.decode(central), examples, task.terms.rounds, lambda *_: None
+            spec.manifest.decode(central),
+            own.load_adapter(ALONE),
+            examples,
+            task.terms.rounds,
+            lambda *_: None,
         )
         own.add_adapter(CENTRAL, central)
         own.add_adapter(_TUNED_CENTRAL, spec.manifest.encode(tuned))
         results.sites.append(found := own.evaluate(test, intervals=False))
         losses = ", ".join(f"{model} {found.models[model][LOSS].value:.3f}" for model in _MODELS)
-        sys.stderr.write(f"seed {scenario.seed}, {len(rounds)} rounds, {name}: loss {losses}\n")
+        sys.stderr.write(
+            f"seed {scenario.seed}, {final} of {len(rounds)} rounds final, {name}: loss {losses}\n"
+        )
 
 
 def _measure(names: Sequence[str]) -> Iterator[Row]:
@@ -104,10 +112,13 @@ def _summarize(results: Mapping[str, _Results]) -> Iterator[Row]:
         )
         return ratio, f"{model} against {baseline}, in {name}{relaxed}"
 
-    share, how = count(lambda each: each.mark_worse_than_alone(PERSONALIZED))
+    share, how = count(lambda each: each.mark_worse(PERSONALIZED, ALONE))
     yield Row.at_most("skew.sites_worse_than_alone_share", share, "", 0.05, how)
-    share, how = count(lambda each: each.mark_worse_than_alone(SHARED))
+    share, how = count(lambda each: each.mark_worse(SHARED, ALONE))
     yield Row.without_target("skew.sites_worse_than_alone_share.shared", share, "", how)
+    # A personalized model that only copied the site's own would meet the first target.
+    share, how = count(lambda each: each.mark_worse(ALONE, PERSONALIZED))
+    yield Row.without_target("skew.sites_better_than_alone_share", share, "", how)
     for suffix, baseline in (("", CENTRAL), (".fine_tuned", _TUNED_CENTRAL)):
         ratio, how = find_worst(PERSONALIZED, baseline)
         yield Row.at_least(f"skew.worst_accuracy_vs_central{suffix}", ratio, "x", 0.98, how)

@@ -498,6 +498,9 @@ class ModuleModel(TaskModel[ArrayExample]):
 
 def collate(arrays: Sequence[NDArray[Any] | Tensor]) -> Tensor:
     """Stack arrays, padding their first dimension with NaN or `IGNORE_INDEX`."""
+    if isinstance(arrays[0], np.ndarray) and len({(each.shape, each.dtype) for each in arrays}) == 1:
+        # With a small model, converting each array would take as long as the forward pass.
+        return torch.from_numpy(np.array(arrays))
     tensors = [torch.as_tensor(each) for each in arrays]
     if tensors[0].ndim == 0:
         return torch.stack(tensors)

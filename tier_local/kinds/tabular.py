@@ -24,7 +24,7 @@ from tier_local.kinds.features import MIN_SHARED_RECORDS, UNUSUAL_BINS, Scale
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, get_mlp_bias, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
 from tier_local.kinds.model_card import escape_markdown
-from tier_local.kinds.module import ArrayExample, Classifier, Fields, ModuleKind
+from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
 
 _MAX_CATEGORIES = 200
 _MIN_COVERAGE = 0.9
@@ -98,6 +98,8 @@ class TabularModel(nn.Module):
 
 
 class _Tabular(ModuleKind[_OptionsT]):
+    defaults = DraftDefaults(epochs=10.0)
+
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         super().__init__(data, model_folder)
         if not data.inputs or self.options.features.keys() != set(data.inputs):

@@ -7,7 +7,8 @@ Shapes: B held-out examples, C checkpoints.
 
 import math
 import random
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -83,12 +84,17 @@ class LocalTrainer:
         return self._combine(self._collect_checkpoints(start, sites, steps, progress), sites, progress)
 
     def fine_tune(
-        self, start: Tensors, site: SiteExamples, rounds: int, progress: ProgressCallback
+        self, start: Tensors, alone: Tensors, site: SiteExamples, rounds: int, progress: ProgressCallback
     ) -> Tensors:
-        """Continue a trained model at one site, like `train`, but for the second half of the schedule."""
+        """Continue a trained model at one site, like `train`, but for the second half of the schedule.
+
+        The result is averaged with `alone`, the site's model from its own records, as checkpoints are. So a
+        site that `start` misleads keeps what it would have had anyway (arXiv:2002.10619).
+        """
         round_steps = self._spec.training.count_steps(len(site.training))
         steps = StepRange(rounds * round_steps // 2, rounds * round_steps, round_steps)
-        return self._combine(self._collect_checkpoints(start, [site], steps, progress), [site], progress)
+        tuned = self._combine(self._collect_checkpoints(start, [site], steps, progress), [site], progress)
+        return self._combine([tuned, alone], [site], progress)
 
     def _collect_checkpoints(
         self, start: Tensors, sites: Sequence[SiteExamples], steps: StepRange, progress: ProgressCallback
@@ -118,31 +124,38 @@ class LocalTrainer:
             heldout += with_offsets(site.heldout, compute_offsets(self._kind, site.training))
         limit = min(len(heldout), len(sites) * (data.max_vote_examples or len(heldout)))
         sample = random.Random(self._spec.training.seed).sample(heldout, limit)
-        losses = self._learner.evaluate_per_example(
-            {str(at): each for at, each in enumerate(checkpoints)}, sample, progress
-        )
         strata_B = np.array([example.stratum for example in sample])
         weights_B = compute_training_weights(strata_B, data.loss_weights)[strata_B]
-        # Not clipped as in a vote, which would hide progress on the examples that the start gets badly wrong.
-        losses_CB = np.fmin(np.stack(list(losses.values())), _DIVERGED_LOSS_NATS)
-        return average_checkpoints(checkpoints, losses_CB * weights_B)
+
+        def evaluate(adapters: Sequence[Tensors]) -> NDArray[np.float64]:
+            named = {str(number): each for number, each in enumerate(adapters)}
+            losses_CB = np.stack(list(self._learner.evaluate_per_example(named, sample, progress).values()))
+            # Not clipped as in a vote, which would hide progress on examples that the start gets badly wrong.
+            return np.asarray(np.fmin(losses_CB, _DIVERGED_LOSS_NATS) * weights_B)
+
+        return average_checkpoints(checkpoints, evaluate)
 
 
-def average_checkpoints(checkpoints: Sequence[Tensors], losses_CB: NDArray[np.float64]) -> Tensors:
+def average_checkpoints(
+    checkpoints: Sequence[Tensors], evaluate: Callable[[Sequence[Tensors]], NDArray[np.float64]]
+) -> Tensors:
     """Return the checkpoints' mean, each weighted by how often it wins on resampled held-out examples.
 
     With many examples, this is the best checkpoint. A few cannot tell which that is, and a mean of the
-    plausible ones is then better than a guess (bagging, with Rubin's Bayesian bootstrap).
+    plausible ones is then better than a guess (bagging, with Rubin's Bayesian bootstrap). Distant weights can
+    average badly: if the mean's loss exceeds the mean of the losses, the result is the best checkpoint.
+
+    Args:
+        checkpoints: Adapters of one task.
+        evaluate: Returns adapters' finite losses on the held-out examples, `(C, B)`.
     """
-    generator = np.random.RandomState(0)
+    generator, losses_CB = np.random.RandomState(0), evaluate(checkpoints)
     winners = [
-        (losses_CB @ generator.exponential(size=losses_CB.shape[1])).argmin() for _ in range(_RESAMPLES)
+        int((losses_CB @ generator.exponential(size=losses_CB.shape[1])).argmin()) for _ in range(_RESAMPLES)
     ]
-    weights = (np.bincount(winners, minlength=len(checkpoints)) / _RESAMPLES).tolist()
-    return {
-        name: sum(
-            (weight * each[name] for weight, each in zip(weights, checkpoints, strict=True)),
-            np.zeros_like(first),
-        )
-        for name, first in checkpoints[0].items()
-    }
+    mean = {name: np.zeros_like(values) for name, values in checkpoints[0].items()}
+    for index, wins in Counter(winners).items():
+        for name in mean:
+            mean[name] += wins / _RESAMPLES * checkpoints[index][name]
+    losses_C = losses_CB.mean(axis=1)
+    return mean if evaluate([mean]).mean() <= losses_C[winners].mean() else checkpoints[losses_C.argmin()]

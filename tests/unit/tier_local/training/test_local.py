@@ -13,7 +13,17 @@ CHECKPOINTS = [{"w": np.float32([value])} for value in (0, 1, 100)]
 def test_a_small_lead_decides_only_with_many_examples(
     examples: int, low: float, high: float, scale: float
 ) -> None:
-    losses_CB = scale * np.tile([[1, 1], [0.45, 1.45], [3, 3]], examples // 2)
-    mean = average_checkpoints(CHECKPOINTS, losses_CB)["w"]
+    targets_B = np.tile([0.05, 1.05], examples // 2)
+    mean = average_checkpoints(
+        CHECKPOINTS, lambda found: np.array([scale * (each["w"] - targets_B) ** 2 for each in found])
+    )["w"]
     assert mean.dtype == np.float32
     assert low < mean[0] <= high
+
+
+def test_checkpoints_with_a_barrier_between_them_are_not_averaged() -> None:
+    losses = {0: [1, 1], 1: [0.45, 1.45]}
+    best = average_checkpoints(
+        CHECKPOINTS, lambda found: np.array([losses.get(each["w"][0], [3, 3]) for each in found])
+    )
+    assert best is CHECKPOINTS[1]
