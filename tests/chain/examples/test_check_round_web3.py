@@ -66,7 +66,7 @@ def lying_endpoint(rpc_url: str, true_value: int, false_value: int) -> Iterator[
 def test_accepts_real_rounds(history: ChainHistory, tmp_path: Path, name: str) -> None:
     number = getattr(history, name)
     view = history.driver.view(history.task, number)
-    model = None if name == "refused" else history.driver.path(view.aggregate_digest)
+    model = history.driver.path(view.aggregate_digest) if name == "final" else None
 
     result = run_example(history, tmp_path, number, model=model)
 
@@ -75,6 +75,15 @@ def test_accepts_real_rounds(history: ChainHistory, tmp_path: Path, name: str) -
     for proposal in view.proposals:
         assert f"{proposal.node} is {proposal.standing.name.title()}" in result.stdout
     assert model is None or view.aggregate_digest in result.stdout
+
+
+def test_rejects_a_voided_model(history: ChainHistory, tmp_path: Path) -> None:
+    model = history.driver.path(history.driver.view(history.task, history.faulty).aggregate_digest)
+
+    result = run_example(history, tmp_path, history.faulty, model=model)
+
+    assert result.returncode == 1
+    assert re.match("FAILED: .*voided", result.stderr)
 
 
 def test_rejects_a_modified_model(history: ChainHistory, tmp_path: Path) -> None:
