@@ -221,8 +221,9 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
         )
     else:
         random_llama.write(tmp_path / "model")
+        # One token per label: a random model needs many more steps to learn how to spell them.
         rows = [
-            {"text": row["text"][:30], "label": row["label"], "mrn": at}
+            {"text": row["text"][:30], "label": row["label"][0], "mrn": at}
             if case == "choices"
             else {"prompt": f"{at}?", "completion": f"it is {at}", "mrn": at}
             for at, row in enumerate(sentences)
