@@ -25,7 +25,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
-from orchestrator.rounds.aggregates.queries import AggregateRepository
+from orchestrator.rounds.aggregates.queries import list_forgery_alerts
 from orchestrator.tasks.responses import build_task_responses
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -117,8 +117,8 @@ def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     ]
     tasks = {status: statuses.count(status) for status in set(statuses)}
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
-    forged = len(unit[AggregateRepository].mismatches)
-    yield GaugeMetricFamily("collegium_forged_rounds", "Forged rounds that are not voided.", forged)
+    forged = len(list_forgery_alerts(unit, now_unix_s))
+    yield GaugeMetricFamily("collegium_forged_rounds", "Forged rounds that await the council.", forged)
     phases = dict.fromkeys((phase.label for phase in Phase if phase is not Phase.NONE), 0)
     phases |= unit[ProjectionRepository].count_rounds()
     yield _labelled("collegium_rounds", "Rounds by phase.", "phase", phases)

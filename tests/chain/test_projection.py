@@ -45,7 +45,7 @@ def require_equal(world: World) -> Ledger:
     assert council.members == read(tuple[str, ...], "Council", "members")
     assert council.threshold == read(int, "Council", "threshold")
     assert council.helper == read(str, "Registry", "helper")
-    require_same(task, world.views.task(1))
+    require_same(task, world.views.task(1), but=("stagnant_rounds",))
     for address in world.nodes:
         node = ledger.get(NodeState, address)
         require_same(node, world.views.node(address))

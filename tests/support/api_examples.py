@@ -32,7 +32,7 @@ def round_with(**fields: object) -> RoundResponse:
 
 def build_round_response(task: int, round_number: int, view: RoundView) -> RoundResponse:
     """Return the hub's response for a chain view of a round, with the fields a coordinator reads."""
-    same = ("phase", "parent_digest", "context", "deadline_unix_s", "proposers", "voters")
+    same = ("phase", "parent_digest", "context", "deadline_unix_s", "is_voided", "proposers", "voters")
     return round_with(
         task=task,
         round=round_number,

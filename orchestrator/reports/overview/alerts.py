@@ -18,7 +18,7 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.reports.overview.consortium import Consortium
-from orchestrator.rounds.aggregates.queries import AggregateRepository
+from orchestrator.rounds.aggregates.queries import list_forgery_alerts
 from orchestrator.rounds.comments.service import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.web.access.permissions import may
@@ -102,14 +102,9 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
     # Some chains produce no blocks while idle, so silence matters only during a round.
     if head is None or (consortium.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
         yield Alert(kind="chain", since_unix_s=head and head.timestamp_unix_s)
-    aggregates = consortium.unit[AggregateRepository]
-    for state, _ in aggregates.mismatches:
-        until_unix_s = (state.closed_unix_s or 0) + consortium.tasks[state.task].terms.appeal_s
-        yield Alert.from_source(
-            state, kind="forged", since_unix_s=state.closed_unix_s, until_unix_s=until_unix_s
-        )
+    yield from list_forgery_alerts(consortium.unit, now_unix_s)
     for each in consortium.open_rounds.values():
-        if each.task not in aggregates.forged_rounds and now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
+        if not consortium.tasks[each.task].forged_round and now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
             yield Alert(kind="late", task=each.task, round=each.round, since_unix_s=each.deadline_unix_s)
     has_money = any(task.treasury for task in consortium.tasks.values())
     fined = [

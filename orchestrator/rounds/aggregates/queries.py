@@ -7,12 +7,14 @@ from functools import cached_property
 from sqlalchemy import select
 
 from contracts.api.lineage import hash_aggregate_inputs
+from contracts.api.overview import Alert
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.documents import DocumentStore
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.state import RoundState, build_state_key
 from orchestrator.chain.projection.tables import LABELS
 from orchestrator.common.clock import Clock
-from orchestrator.database import Database, Repository
+from orchestrator.database import Database, Repository, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.rounds.aggregates.tables import AggregateRecord
@@ -52,6 +54,21 @@ class AggregateRepository(Repository):
         query = select(AggregateRecord).where(AggregateRecord.key.in_(map(build_state_key, states)))
         inputs = {each.key: each.inputs_digest for each in self._session.scalars(query)}
         return [each.round for each in states if inputs.get(build_state_key(each)) != _hash_inputs(each)]
+
+
+def list_forgery_alerts(unit: UnitOfWork, now_unix_s: int) -> list[Alert]:
+    """Return an alert for each forged round, while the council can still void it or cancel its task."""
+    found = []
+    for state, _ in unit[AggregateRepository].mismatches:
+        task = require_task(unit, state.task)
+        until_unix_s = (state.closed_unix_s or 0) + task.terms.appeal_s
+        if now_unix_s < until_unix_s or not task.is_over:
+            found.append(
+                Alert.from_source(
+                    state, kind="forged", since_unix_s=state.closed_unix_s, until_unix_s=until_unix_s
+                )
+            )
+    return found
 
 
 def announce_forged_rounds(database: Database, clock: Clock) -> None:

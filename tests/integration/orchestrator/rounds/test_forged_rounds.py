@@ -9,7 +9,7 @@ import pytest
 from contracts.api.lineage import hash_aggregate_inputs
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import VoidRound
+from contracts.protocol.governance_actions import Cancel, Pause, VoidRound
 from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
@@ -82,3 +82,14 @@ def test_aggregate_from_before_a_reorganisation_proves_nothing(rig: Rig) -> None
     assert "aggregates_unchecked" in rig.get(card)["limits"]
     report(rig, state, state["aggregate_digest"])
     assert "aggregates_unchecked" not in rig.get(card)["limits"]
+
+
+def test_alert_ends_with_the_task_but_the_model_stays_withheld(rig: Rig) -> None:
+    report(rig, rig.play_round(1), OTHER)
+    rig.execute_action(Pause(task=1))
+    rig.chain.mine(seconds=2 * 86_400)
+    rig.step()
+    assert list_alerts(rig) == [1]
+    rig.execute_action(Cancel(task=1))
+    rig.step()
+    assert (list_alerts(rig), rig.get("/v1/models")["items"]) == ([], [])
