@@ -10,6 +10,7 @@ from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
 from contracts.adapter.slices import get_layout, join_slices
 from contracts.aggregation import inner_products
 from contracts.aggregation.blocks import map_slices, require_ieee_arithmetic
+from contracts.aggregation.closest_majority import closest_majority
 from contracts.aggregation.coordinate_median import coordinate_median
 from contracts.aggregation.geometric_median import geometric_median
 from contracts.aggregation.krum import krum, multi_krum
@@ -18,6 +19,7 @@ from contracts.aggregation.norm_clipped_mean import norm_clipped_mean
 from contracts.aggregation.refit import refit
 from contracts.aggregation.spec import (
     AggregationRule,
+    ClosestMajority,
     CoordinateMedian,
     GeometricMedian,
     Krum,
@@ -117,6 +119,8 @@ def aggregate_slices(
         weights_N = [1] * len(distinct)
     coefficients_N = _coefficients(rule, adapters_N, weights_N, parent)
     total = _total(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
+    if isinstance(rule, ClosestMajority):
+        total = len(distinct) // 2 + 1
     # With norm clipping, the parent receives the weight that was clipped away.
     shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     return _combine(rule, shares, total, parent)
@@ -144,7 +148,7 @@ def _combine(
 
 
 def _coefficients(
-    rule: Mean | WeightedMean | NormClippedMean | Krum | MultiKrum | GeometricMedian,
+    rule: Mean | WeightedMean | NormClippedMean | Krum | MultiKrum | GeometricMedian | ClosestMajority,
     adapters_N: Sequence[Tensors],
     weights_N: Sequence[int],
     parent: Tensors,
@@ -159,6 +163,8 @@ def _coefficients(
     match rule:
         case NormClippedMean(max_norm_millionths=max_norm_millionths):
             return norm_clipped_mean(products_NN, weights_N, max_norm_millionths)
+        case ClosestMajority():
+            return closest_majority(products_NN)
         case Krum(byzantine=byzantine):
             return krum(products_NN, byzantine)
         case MultiKrum(byzantine=byzantine, keep=keep):

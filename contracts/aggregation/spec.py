@@ -128,6 +128,17 @@ class GeometricMedian(_Rule):
     weights: Weights = "equal"
 
 
+class ClosestMajority(_Rule):
+    """The mean of the majority of changes that agree most in direction, each clipped to the median norm."""
+
+    rule: Literal["closest_majority"]
+
+    @property
+    def min_contributions(self) -> int:
+        """The number of adapters needed so that one can be left out."""
+        return 3
+
+
 AggregationRule = Annotated[
     Mean
     | WeightedMean
@@ -136,7 +147,8 @@ AggregationRule = Annotated[
     | NormClippedMean
     | Krum
     | MultiKrum
-    | GeometricMedian,
+    | GeometricMedian
+    | ClosestMajority,
     Field(discriminator="rule"),
 ]
 

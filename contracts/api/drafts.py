@@ -8,7 +8,7 @@ from contracts.api.base import AddressText, ResponseModel, StrictInteger
 from contracts.digests import Digest
 from contracts.protocol.terms import DEFAULT_TERMS, MAX_TOLERANCE_MICRONATS, Terms
 
-SimpleRule = Literal["weighted_mean", "mean", "coordinate_median", "trimmed_mean"]
+SimpleRule = Literal["weighted_mean", "mean", "closest_majority", "coordinate_median", "trimmed_mean"]
 """Aggregation rules that need no parameters. The trimmed mean drops one value at each end."""
 
 _Nats = Annotated[float, Field(strict=True, allow_inf_nan=False, le=MAX_TOLERANCE_MICRONATS / 1e6)]

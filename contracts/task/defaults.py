@@ -9,8 +9,9 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.data import LANGUAGE_KINDS
+from contracts.task.data import LANGUAGE_KINDS, get_label_shares
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
+from contracts.task.spec import TaskSpec
 from contracts.task.tags import get_tags
 
 Settings = Mapping[str, Any]
@@ -20,7 +21,10 @@ MAX_FREE_TEXT_RATE = 2e-4
 """The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
+MAX_DRAFTED_TOLERANCE_NATS = 0.12
+"""Before the allowance for private votes. A reversed update of a last round does little more harm."""
 
+_SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.035
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
 _MAX_VOTE_EXAMPLES = 256
@@ -91,6 +95,21 @@ def recommend_budget(given: Settings, rounds: int) -> dict[str, Any]:
 def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> float:
     """Return two standard deviations of a noisy score, in nats, so that noise rarely refuses a proposal."""
     return 2 * _SCORE_NOISE * privacy.vote_noise_multiplier / hospital_size
+
+
+def fit_tolerance(spec: TaskSpec, hospital_size: int, suggested_nats: float) -> float:
+    """Adapt the tolerance that a kind suggests to the length of a round and to the mix of labels.
+
+    An honest classifier drifts from other networks' patients with every step, whatever the number of labels.
+    """
+    nats = suggested_nats
+    if spec.data.labels:
+        drift = max(1, spec.training.count_steps(hospital_size) / _SHORT_ROUND_STEPS)
+        nats = drift * min(nats, _SHORT_ROUND_TOLERANCE_NATS)
+    if shares := get_label_shares(spec.data):
+        # With a rare outcome, even a useless model has a low loss.
+        nats = min(nats, -sum(share * math.log(share) for share in shares if share) / 4)
+    return float(f"{min(nats, MAX_DRAFTED_TOLERANCE_NATS):.2g}")
 
 
 def limit_learning_rate(given: Settings, rate: float) -> float:

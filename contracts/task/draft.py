@@ -62,7 +62,8 @@ _HEADER = """\
 _COMMENTS = {
     "name": 'lowercase letters, digits and "-"',
     "hospital_size": "records at a typical hospital (patients, if ε protects them); sets the defaults",
-    "tolerance": "voters refuse a proposal that raises the loss by more nats than this",
+    "tolerance": "voters refuse a proposal if a step towards it raises the loss by more nats than this",
+    "aggregation.rule": "how the accepted proposals are combined",
     "public_texts": "LoRA's A is fitted to these; never use patients' data",
     "columns": "as your files name them; this table stays on your machine",
     "data.template": '"plain" joins the messages, for a model without a usable chat template',

@@ -21,9 +21,6 @@ from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import Digest, sha256_digest
 from contracts.task import TaskSpec
 
-SCORE_STEP = 0.25
-"""The fraction of a proposal's update that voters add to the parent to score it (ADR 0104)."""
-
 
 class Recipe(BaseModel):
     """An adapter described as a step towards one proposal, or as an aggregate without the outer optimiser.
@@ -31,7 +28,7 @@ class Recipe(BaseModel):
     Attributes:
         proposals: The proposal files' digests, in ascending order of their nodes' addresses.
         weights: Each proposal's weight in the task's aggregation rule. None stands for the parent plus
-            `SCORE_STEP` of a single proposal's update, whatever the rule.
+            the kind's `score_step` of a single proposal's update, whatever the rule.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -71,7 +68,9 @@ class Recipe(BaseModel):
             NonFiniteError: The aggregate contains NaN or infinity.
         """
         if self.weights is None:
-            step = interpolate_slices(spec.aggregation, parent, proposals[self.proposals[0]], SCORE_STEP)
+            step = interpolate_slices(
+                spec.aggregation, parent, proposals[self.proposals[0]], spec.data.tags.score_step
+            )
             return spec.manifest.encode_slices(step)
         # Only the order of the nodes matters, so their positions stand in for their addresses.
         contributions = [

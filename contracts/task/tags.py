@@ -18,6 +18,7 @@ class Tags:
         stores_deltas: With the method `full`, an adapter holds differences from the base model.
         freezes_base_model: The method `full` trains only a new head.
         peft_task_type: The `task_type` with which PEFT loads an adapter.
+        score_step: The fraction of a proposal's update that voters add to the parent to score it (ADR 0104).
     """
 
     record_format: RecordFormat = "columns"
@@ -26,18 +27,21 @@ class Tags:
     stores_deltas: bool = False
     freezes_base_model: bool = False
     peft_task_type: str | None = None
+    score_step: float = 0.25
 
 
+# Unlike that of a deep model, its honest update rarely overshoots on the records of other networks.
+_SMALL_MLP = Tags(score_step=1.0)
 _CAUSAL_LM = Tags(generates_text=True, stores_deltas=True, peft_task_type="CAUSAL_LM")
 BUILTIN_TAGS: Mapping[str, Tags] = {
     "chat": replace(_CAUSAL_LM, record_format="conversation", learns_free_text=True),
     "choices": replace(_CAUSAL_LM, record_format="labelled-text"),
     "text": replace(_CAUSAL_LM, record_format="note", learns_free_text=True),
     "embedding-classification": Tags(freezes_base_model=True),
-    "forecasting": Tags(),
+    "forecasting": _SMALL_MLP,
     "image-classification": Tags(),
-    "tabular-classification": Tags(),
-    "tabular-regression": Tags(),
+    "tabular-classification": _SMALL_MLP,
+    "tabular-regression": _SMALL_MLP,
     "text-classification": Tags(peft_task_type="SEQ_CLS"),
     "token-classification": Tags(peft_task_type="TOKEN_CLS"),
 }

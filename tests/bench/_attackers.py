@@ -13,7 +13,6 @@ from numpy.typing import NDArray
 
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles
-from contracts.task.recipe import SCORE_STEP
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
@@ -46,7 +45,7 @@ class Round:
         with tempfile.TemporaryDirectory() as folder:
             files, candidates = dict(self.files), {}
             for index, update_W in enumerate(updates):
-                data = self.encode(SCORE_STEP * update_W)
+                data = self.encode(self.job.spec.data.tags.score_step * update_W)
                 digest = candidates[f"trial-{index}"] = sha256_digest(data)
                 files[digest] = Path(folder, digest)
                 files[digest].write_bytes(data)

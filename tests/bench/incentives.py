@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS
-from contracts.task.recipe import SCORE_STEP
+from contracts.task.tags import get_tags
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.protocol_examples import address, terms_with
@@ -118,7 +118,7 @@ def simulate(strategy: Strategy, networks: int, seed: int) -> TaskResult:
         updates = {node: train[node].train(parent, random) for node in settlement.sort_addresses(proposers)}
         if DEVIATOR in updates:
             updates[DEVIATOR] = strategy.propose(updates[DEVIATOR], strategy_random)
-        steps = [SCORE_STEP * update for update in updates.values()]
+        steps = [get_tags("tabular-classification").score_step * update for update in updates.values()]
         reveals = {node: _score(heldout[node], parent, steps) for node in voters}
         if (sent := strategy.vote(reveals.pop(DEVIATOR), strategy_random)) is not None:
             reveals[DEVIATOR] = sent

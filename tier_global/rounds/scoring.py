@@ -1,6 +1,6 @@
 """How a voter scores a round's proposals: each one by itself, against the parent.
 
-A proposal's score is ``loss(parent) - loss(parent + SCORE_STEP * update)`` in micronats. It depends on no
+A proposal's score is ``loss(parent) - loss(parent + score_step * update)`` in micronats. It depends on no
 other proposal, on no weight and not on the number of networks. The node only describes these adapters; its
 hospitals compute and evaluate them, all in one inner job.
 

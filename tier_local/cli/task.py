@@ -40,6 +40,9 @@ def draft(
     secure_aggregation: Annotated[
         bool, typer.Option("--secure-aggregation", help="Show each network's server only sums.")
     ] = False,
+    robust: Annotated[
+        bool, typer.Option("--robust", help="Leave outlying proposals out. Only for similar networks.")
+    ] = False,
     freeze_a: Annotated[
         bool, typer.Option("--freeze-a", help="Train only LoRA's B; use it with --public-texts.")
     ] = False,
@@ -71,6 +74,7 @@ def draft(
             epsilon=epsilon,
             delta=delta,
             secure_aggregation=secure_aggregation,
+            robust=robust,
             freeze_a=freeze_a,
             public_texts=public_texts,
             plugin=plugin,

@@ -8,7 +8,13 @@ from typing import Any
 
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DEFAULT_ROUNDS
-from contracts.task.defaults import PRIVATE_RATE_FACTOR, Settings, limit_learning_rate, merge_settings
+from contracts.task.defaults import (
+    PRIVATE_RATE_FACTOR,
+    Settings,
+    fit_tolerance,
+    limit_learning_rate,
+    merge_settings,
+)
 from contracts.task.draft import Draft
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.task.training import BUILTIN_TRAINER
@@ -44,6 +50,7 @@ def draft(
     epsilon: float | None = None,
     delta: float | None = None,
     secure_aggregation: bool = False,
+    robust: bool = False,
     freeze_a: bool = False,
     public_texts: str | Path | None = None,
     plugin: str | Path | None = None,
@@ -65,6 +72,8 @@ def draft(
         epsilon: Add differential privacy with this ε; per patient, if the data names patients.
         delta: Its δ. Default: 1e-5.
         secure_aggregation: Show each network's server only sums.
+        robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
+            learns little from a network with unusual patients.
         freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
         plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed.
@@ -101,6 +110,7 @@ def draft(
         "public_texts": public_texts and str(Path(public_texts).absolute()),
         "data": {"kind": kind, "options": options or None},
         "training": {"secure_aggregation": secure_aggregation or None},
+        "aggregation": {"rule": "closest_majority"} if robust else None,
     }
     settings = merge_settings({"name": "my-task"}, chosen)
     if trainer != BUILTIN_TRAINER:
@@ -121,6 +131,10 @@ def draft(
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
+        if "tolerance" in settings:
+            settings["tolerance"] = fit_tolerance(
+                Draft.parse(settings).to_spec(), size, settings["tolerance"]
+            )
         return Task(Draft.parse(settings).shorten().settings, cache)
 
 

@@ -1150,6 +1150,7 @@ phase-hint-revealing = Die Voter legen ihre Stimmen offen.
 phase-hint-attesting = Jeder Voter aggregiert die angenommenen Vorschläge selbst und attestiert das Ergebnis.
 rule-weighted_mean = Mittelwert, gewichtet nach Größe der Verbünde
 rule-mean = Mittelwert
+rule-closest_majority = Ähnlichste Mehrheit (robust; nur für ähnliche Verbünde)
 rule-coordinate_median = Koordinatenweiser Median (robust gegen Ausreißer)
 rule-trimmed_mean = Getrimmter Mittelwert
 missed-training = { $name } hat keinen Vorschlag eingereicht.

@@ -1153,6 +1153,7 @@ phase-hint-revealing = The voters are revealing their votes.
 phase-hint-attesting = Each voter aggregates the accepted proposals independently and attests to the result.
 rule-weighted_mean = Mean, weighted by the networks' sizes
 rule-mean = Mean
+rule-closest_majority = Closest majority (robust; only for similar networks)
 rule-coordinate_median = Coordinate-wise median (robust to outliers)
 rule-trimmed_mean = Trimmed mean
 missed-training = { $name } did not submit a proposal.

@@ -10,7 +10,6 @@ import pytest
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.parent import read_parent
-from contracts.task.recipe import SCORE_STEP
 from tests.support.global_sim import (
     INITIAL_ADAPTER,
     MANIFEST,
@@ -90,7 +89,9 @@ class FakeVoter:
 def test_score_is_the_gain_of_a_fixed_step() -> None:
     start = adapter_level(INITIAL_ADAPTER)
     scores = FakeVoter().scores(at_levels(start + 0.4, start, start - 0.2))
-    assert scores == pytest.approx((400_000 * SCORE_STEP, 0, -200_000 * SCORE_STEP), abs=1)
+    assert scores == pytest.approx(
+        (400_000 * SPEC.data.tags.score_step, 0, -200_000 * SPEC.data.tags.score_step), abs=1
+    )
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.job import PARENT
 from contracts.task.parent import Parent, next_parent, read_parent
 from contracts.task.proposal import decode_proposal
-from contracts.task.recipe import SCORE_STEP, Recipe, list_proposals
+from contracts.task.recipe import Recipe, list_proposals
 from tests.support.lora_adapters import lora_adapter
 from tests.support.site_requests import build_request
 from tests.support.task_specs import encode_proposal, task_spec
@@ -112,7 +112,7 @@ def test_a_step_does_not_depend_on_the_rule(tmp_path: Path, rule: dict[str, Any]
     step = site.load({"step": Recipe(proposals=(proposal.digest,))}).distinct["step"]
     for name, start in site.parent.adapter.items():
         np.testing.assert_allclose(
-            step[name], start + SCORE_STEP * (proposal.tensors[name] - start), atol=1e-6
+            step[name], start + site.spec.data.tags.score_step * (proposal.tensors[name] - start), atol=1e-6
         )
 
 
@@ -124,7 +124,7 @@ def test_a_step_in_the_updates_space_scales_the_product_of_the_factors(tmp_path:
     chunks = Recipe(proposals=(ZERO_DIGEST,)).iter_chunks(site.spec, parent, {ZERO_DIGEST: proposal})
     step = MANIFEST.decode(b"".join(chunks))
     for a, b in factor_names(parent.keys()):
-        expected = (1 + 2 * SCORE_STEP) * parent[b] @ parent[a]
+        expected = (1 + 2 * site.spec.data.tags.score_step) * parent[b] @ parent[a]
         assert np.linalg.norm(step[b] @ step[a] - expected) < 1e-3 * np.linalg.norm(expected)
 
 
