@@ -21,8 +21,8 @@ MAX_FREE_TEXT_RATE = 2e-4
 """The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
-MAX_DRAFTED_TOLERANCE_NATS = 0.12
-"""Before the allowance for private votes. A reversed update of a last round does little more harm."""
+MAX_DRAFTED_TOLERANCE_NATS = 0.25
+"""At a `score_step` of 1, and in proportion below. A last round's reversed update does little more harm."""
 
 _SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.035
 _LORA_METHODS = ("lora", "rslora", "dora")
@@ -109,7 +109,7 @@ def fit_tolerance(spec: TaskSpec, hospital_size: int, suggested_nats: float) -> 
     if shares := get_label_shares(spec.data):
         # With a rare outcome, even a useless model has a low loss.
         nats = min(nats, -sum(share * math.log(share) for share in shares if share) / 4)
-    return float(f"{min(nats, MAX_DRAFTED_TOLERANCE_NATS):.2g}")
+    return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * spec.data.tags.score_step)
 
 
 def limit_learning_rate(given: Settings, rate: float) -> float:

@@ -24,7 +24,7 @@ def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]
     """Describe the terms that are weaker than the defaults, in a consortium of this many networks."""
     defaults = spec.build_terms()
     # A task's own tolerance is its default, but counts as relaxed if it is wider than any drafted one.
-    if defaults.tolerance_micronats > MAX_DRAFTED_TOLERANCE_NATS * 1e6:
+    if defaults.tolerance_micronats > MAX_DRAFTED_TOLERANCE_NATS * spec.data.tags.score_step * 1e6:
         defaults = spec.build_terms(tolerance_micronats=DEFAULT_TOLERANCE_MICRONATS)
     default, actual = (
         each.model_dump(exclude={"tolerance_micronats"})

@@ -29,6 +29,7 @@ ALL_RULES: dict[str, dict[str, Any]] = {
     "trimmed_mean": {"trim": 2},
     "norm_clipped_mean": {"max_norm_millionths": 1_000_000},
     "krum": {"byzantine": 1},
+    "closest_majority": {},
     "multi_krum": {"byzantine": 1, "keep": 2},
     "geometric_median": {"iterations": 8, "smoothing_millionths": 1},
 }
@@ -89,6 +90,16 @@ def test_robust_rules_ignore_arbitrarily_large_outliers(name: str, scale: float)
     changes = {"byzantine": 2} if "krum" in name else {}
     result = run_rule(name, [attackers[0], *honest, attackers[1]], **changes)
     assert float(np.abs(result - np.mean(honest, axis=0)).max()) < 0.3
+
+
+@pytest.mark.parametrize("attacker", [[0.0, 0.0], [0.01, 0.05], [1.0, 1.0], [-3e38, 3e38]])
+def test_closest_majority_leaves_out_a_minority_of_copies(attacker: list[float]) -> None:
+    honest = [[1.0, tenths / 10] for tenths in range(-2, 3)]
+    assert run_rule("closest_majority", [attacker] * 3 + honest) == pytest.approx([1, 0], abs=0.02)
+
+
+def test_closest_majority_clips_a_boosted_update() -> None:
+    assert run_rule("closest_majority", [[1024.0], [2.0], [1.0]])[0] == 2
 
 
 def test_geometric_median_of_a_triangle_is_its_fermat_point() -> None:

@@ -27,6 +27,7 @@ RULES = [
     {"rule": "weighted_mean"},
     {"rule": "norm_clipped_mean", "max_norm_millionths": 3_000_000, "weights": "size"},
     {"rule": "krum", "byzantine": 1},
+    {"rule": "closest_majority"},
     {"rule": "multi_krum", "byzantine": 1, "keep": 3, "weights": "size"},
     {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
 ]
