@@ -91,7 +91,7 @@ class Lineage:
 
     def _list_unverified(self, digest: str, last_round: int) -> list[tuple[int, RoundView]]:
         """Return the rounds between a model and its last verified ancestor, newest first."""
-        found = []
+        found: list[tuple[int, RoundView]] = []
         # By round, not by digest: a forged digest can be that of an earlier, true model.
         for number in range(last_round, 0, -1):
             view = self.chain.round(self.task, number)
