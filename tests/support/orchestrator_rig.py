@@ -107,9 +107,9 @@ def build_terms(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
     """Return a spec's on-chain terms in the API's format."""
     return {
         **TERMS,
-        **changes,
         "spec_digest": spec.digest,
         "initial_adapter_digest": spec.initial_adapter_digest,
+        **changes,
     }
 
 
