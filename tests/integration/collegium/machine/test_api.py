@@ -36,7 +36,10 @@ def client(file: Path) -> TestClient:
 @pytest.mark.parametrize(
     ("api", "policy_operations"),
     [
-        (hospital.API, {"approve_plugin", "approve_task", "change_policy"}),
+        (
+            hospital.API,
+            {"approve_plugin", "approve_task", "change_policy", "export_model", "download_export"},
+        ),
         (
             node.API,
             {
