@@ -122,7 +122,7 @@ nav:
       - security.md
       - explanation/privacy.md
       - explanation/threat-model.md
-      - Votes and their limits: explanation/votes.md
+      - explanation/votes.md
       - explanation/node-trust.md
       - explanation/sandboxing.md
       - explanation/durability.md

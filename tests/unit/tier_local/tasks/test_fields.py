@@ -16,6 +16,7 @@ import torch
 from PIL import Image
 
 import collegium
+from contracts.task.defaults import fit_tolerance
 from contracts.task.tags import BUILTIN_TAGS
 from tests.support.kind_data import make_images, make_series, make_table, write_rows
 from tier_local.data.layout import parse_assignments
@@ -58,6 +59,24 @@ def test_the_loss_scale_is_the_naive_error_in_any_unit(unit: float, tmp_path: Pa
     errors = np.concatenate([each[2:] - each[:-2] for each in series])
     assert found["data"]["options"]["loss_scale"] == pytest.approx(errors.std(), rel=0.06)
     assert Task(found).spec.default_terms["tolerance_micronats"] == pytest.approx(25_000, rel=0.1)
+
+
+def test_the_tolerance_grows_with_a_round_but_stays_below_the_loss_of_a_rare_outcome(
+    table: dict[str, Any],
+) -> None:
+    task = Task(table).update(training={"steps": 2000})
+    short, longer, longest = (fit_tolerance(task.spec, size, 0.1) for size in (50, 300, 10**6))
+    assert 0.035 == short < longer < longest < 0.25
+    rare = task.update(
+        data={"stratum_weights": dict(zip(table["data"]["labels"], (0.99, 0.01), strict=True))}
+    )
+    assert fit_tolerance(rare.spec, 10**6, 0.1) == 0.014
+
+
+def test_a_robust_draft_averages_the_closest_majority() -> None:
+    assert (
+        collegium.draft(make_table(100), kind=TABLE, robust=True).spec.aggregation.rule == "closest_majority"
+    )
 
 
 def test_a_draft_holds_no_rare_value(tmp_path: Path) -> None:
