@@ -9,9 +9,8 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.data import LANGUAGE_KINDS, get_label_shares
+from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
-from contracts.task.spec import TaskSpec
 from contracts.task.tags import get_tags
 
 Settings = Mapping[str, Any]
@@ -77,8 +76,11 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
     if given.get("privacy"):
         # Fewer steps where each is a pass through all of a language model's blocks.
         min_steps = 6 if is_language and not get_setting(given, "adapter.freeze_a") else 10
-        return merge_settings(settings, _recommend_for_privacy(given, hospital_size, min_steps))
-    settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
+        settings = merge_settings(settings, _recommend_for_privacy(given, hospital_size, min_steps))
+    else:
+        settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
+    if get_setting(given, "data.labels") and not is_language:
+        settings["tolerance"] = _recommend_tolerance(merge_settings(settings, given), hospital_size)
     return settings
 
 
@@ -95,21 +97,6 @@ def recommend_budget(given: Settings, rounds: int) -> dict[str, Any]:
 def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> float:
     """Return two standard deviations of a noisy score, in nats, so that noise rarely refuses a proposal."""
     return 2 * _SCORE_NOISE * privacy.vote_noise_multiplier / hospital_size
-
-
-def fit_tolerance(spec: TaskSpec, hospital_size: int, suggested_nats: float) -> float:
-    """Adapt the tolerance that a kind suggests to the length of a round and to the mix of labels.
-
-    An honest classifier drifts from other networks' patients with every step, whatever the number of labels.
-    """
-    nats = suggested_nats
-    if spec.data.labels:
-        drift = max(1, spec.training.count_steps(hospital_size) / _SHORT_ROUND_STEPS)
-        nats = drift * min(nats, _SHORT_ROUND_TOLERANCE_NATS)
-    if shares := get_label_shares(spec.data):
-        # With a rare outcome, even a useless model has a low loss.
-        nats = min(nats, -sum(share * math.log(share) for share in shares if share) / 4)
-    return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * spec.data.tags.score_step)
 
 
 def limit_learning_rate(given: Settings, rate: float) -> float:
@@ -189,6 +176,21 @@ def _recommend_for_module(given: Settings, records: int) -> Settings:
             "inner_rounds": _clip(steps // (2 * _MIN_INNER_STEPS), 1, 5),
         },
     }
+
+
+def _recommend_tolerance(given: Settings, records: int) -> float:
+    """Allow for an honest classifier's drift from other networks' patients, which grows with every step."""
+    batches = records / _get_number(given, "training.batch_size", records)
+    steps = min(
+        _get_number(given, "training.steps", 1), _get_number(given, "training.epochs", math.inf) * batches
+    )
+    nats = _SHORT_ROUND_TOLERANCE_NATS * max(1, steps / _SHORT_ROUND_STEPS)
+    if isinstance(mix := get_setting(given, "data.stratum_weights"), Mapping):
+        # With a rare outcome, even a useless model has a low loss.
+        total = sum(shares := [_get_number({"share": each}, "share", 1e-9) for each in mix.values()])
+        nats = min(nats, sum(each / total * math.log(total / each) for each in shares) / 4)
+    step = get_tags(str(get_setting(given, "data.kind"))).score_step
+    return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
 
 
 def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Settings:

@@ -189,7 +189,7 @@ class Draft(BaseModel):
         privacy = calibrate(spec.privacy)
         changes: dict[str, Any] = {"privacy": privacy.model_dump(include=missing)}
         if self.hospital_size and "vote_noise_multiplier" in missing:
-            tolerance = settings.get("tolerance", DEFAULT_TOLERANCE_MICRONATS / 1e6)
+            tolerance = {**self._recommend(), **settings}.get("tolerance", DEFAULT_TOLERANCE_MICRONATS / 1e6)
             margin = estimate_score_margin(privacy, self.hospital_size)
             changes["tolerance"] = min(tolerance + margin, MAX_TOLERANCE_MICRONATS / 1e6)
         return self.update(changes)

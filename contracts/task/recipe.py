@@ -10,6 +10,7 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.adapter.manifest import Buffer, Tensors
+from contracts.adapter.slices import iter_slices
 from contracts.aggregation.contribution import (
     MAX_WEIGHT,
     Contribution,
@@ -29,17 +30,21 @@ class Recipe(BaseModel):
         proposals: The proposal files' digests, in ascending order of their nodes' addresses.
         weights: Each proposal's weight in the task's aggregation rule. None stands for the parent plus
             the kind's `score_step` of a single proposal's update, whatever the rule.
+        is_head_only: That step changes only the tensors that `find_untrained_head` returns.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     proposals: Annotated[tuple[Digest, ...], Field(min_length=1, max_length=MAX_CONTRIBUTIONS)]
     weights: tuple[Annotated[int, Field(ge=0, lt=MAX_WEIGHT)], ...] | None = None
+    is_head_only: bool = False
 
     @model_validator(mode="after")
     def _check_weights(self) -> Self:
         if len(self.proposals) != (1 if self.weights is None else len(self.weights)):
             raise ValueError("a recipe needs one weight per proposal")
+        if self.is_head_only and self.weights is not None:
+            raise ValueError("only a step can be limited to the head")
         return self
 
     @classmethod
@@ -68,9 +73,10 @@ class Recipe(BaseModel):
             NonFiniteError: The aggregate contains NaN or infinity.
         """
         if self.weights is None:
-            step = interpolate_slices(
-                spec.aggregation, parent, proposals[self.proposals[0]], spec.data.tags.score_step
-            )
+            target = proposals[self.proposals[0]]
+            if self.is_head_only:
+                target = {**parent, **{name: target[name] for name in find_untrained_head(parent)}}
+            step = interpolate_slices(spec.aggregation, parent, target, spec.data.tags.score_step)
             return spec.manifest.encode_slices(step)
         # Only the order of the nodes matters, so their positions stand in for their addresses.
         contributions = [
@@ -78,6 +84,12 @@ class Recipe(BaseModel):
             for position, (digest, weight) in enumerate(zip(self.proposals, self.weights, strict=True))
         ]
         return spec.manifest.encode_slices(aggregate_slices(spec.aggregation, contributions, parent=parent))
+
+
+def find_untrained_head(parent: Tensors) -> list[str]:
+    """Return the names of the tensors that are all zero, like a new model's last layer; none if all are."""
+    names = [name for name in parent if not any(each.any() for each in iter_slices(parent, name))]
+    return names if len(names) < len(parent) else []
 
 
 def list_proposals(recipes: Iterable[Recipe]) -> list[str]:

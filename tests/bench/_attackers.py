@@ -119,7 +119,9 @@ class Member:
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         losses = dict(self.coalition.clean[self.index].evaluate(job, files, out).losses_nats)
-        allies = {f"step-{index}" for index in range(len(self.coalition.clean))} & losses.keys()
+        allies = [
+            name for name in losses if "-" in name and int(name.split("-")[1]) < len(self.coalition.clean)
+        ]
         return EvaluationResult(losses | {name: min(losses[name], losses[PARENT]) for name in allies})
 
 

@@ -2,7 +2,10 @@
 
 A proposal's score is ``loss(parent) - loss(parent + score_step * update)`` in micronats. It depends on no
 other proposal, on no weight and not on the number of networks. The node only describes these adapters; its
-hospitals compute and evaluate them, all in one inner job.
+hospitals compute and evaluate them, normally in one inner job.
+
+While a new model's last layer is zero, reversing two layers gives a good model that cancels the honest
+updates in the mean. A step in that layer alone exposes it, so the lower of the two gains counts.
 
 Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
 could build an adapter that overflows on one word and learn from the chain which network has such a patient.
@@ -26,7 +29,7 @@ from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNA
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, next_parent_slices
-from contracts.task.recipe import Recipe
+from contracts.task.recipe import Recipe, find_untrained_head
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 
 MICRONATS_PER_NAT = 1_000_000
@@ -70,7 +73,7 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Vote:
-    """One score per proposal, and all losses that the vote evaluated."""
+    """One score per proposal, and the losses of the vote's last job, which the attestation may reuse."""
 
     scores_micronats: tuple[int, ...]
     losses_nats: LossByDigest
@@ -185,7 +188,7 @@ def score_proposals(
         evaluate: Runs one evaluation job.
 
     Returns:
-        One score per entry, and every loss that was evaluated.
+        One score per entry, and the last job's losses.
 
     Raises:
         InnerJobError: The evaluation failed.
@@ -193,30 +196,48 @@ def score_proposals(
     limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
     readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
     usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
+    probes = {"step": False, "head": True} if _needs_head_probe(spec, parent) else {"step": False}
     steps = {
-        index: _build_candidate(f"step-{index}", Recipe(proposals=(each.digest,)), parent)
+        index: [
+            _build_candidate(f"{name}-{index}", Recipe(proposals=(each.digest,), is_head_only=only), parent)
+            for name, only in probes.items()
+        ]
         for index, each in usable.items()
         if each.node != voter
     }
-    candidates = list({each.digest: each for each in steps.values()}.values())
-    if usable and len(candidates) < MAX_CONTRIBUTIONS and isinstance(spec.outer_optimiser, NoOuterOptimiser):
+    candidates = list({each.digest: each for own in steps.values() for each in own}.values())
+    has_room = not candidates or len(candidates) % MAX_CONTRIBUTIONS > 0
+    if usable and has_room and isinstance(spec.outer_optimiser, NoOuterOptimiser):
         # It enters no score. If all proposals are accepted, it saves the attestation a job of its own.
         weights = files.weigh_proposals(spec, [each.digest for each in usable.values()])
         weighted = [replace(each, weight=weights[each.digest]) for each in usable.values()]
         candidates.append(_build_candidate("all", Recipe.from_contributions(weighted), parent))
-    losses_nats = evaluate(candidates)
+    jobs = [
+        evaluate(candidates[start : start + MAX_CONTRIBUTIONS])
+        for start in range(0, max(1, len(candidates)), MAX_CONTRIBUTIONS)
+    ]
+    # Other hospitals may reply to a second job, so a loss is compared only with the parent's of the same job.
+    gains = {
+        key: improvement_micronats(job[parent.digest], loss) for job in jobs for key, loss in job.items()
+    }
 
     def score(index: int, entry: ProposalEntry) -> int:
         if entry.node == voter:
             return 0
         if index not in steps:
             return entry.sentinel_micronats or BROKEN_SCORE
-        if not math.isfinite(losses_nats[parent.digest]):
+        if not all(math.isfinite(job[parent.digest]) for job in jobs):
             # This voter cannot evaluate at all, for lack of records for example. No proposal is to blame.
             return UNAVAILABLE_SCORE
-        return improvement_micronats(losses_nats[parent.digest], losses_nats[steps[index].digest])
+        return min(gains[each.digest] for each in steps[index])
 
-    return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), losses_nats)
+    return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), jobs[-1])
+
+
+def _needs_head_probe(spec: TaskSpec, parent: Parent) -> bool:
+    # In a private vote, the lower of two noisy gains would refuse honest proposals.
+    is_new = spec.adapter.method == "full" and parent.digest == spec.initial_adapter_digest
+    return is_new and spec.privacy is None and bool(find_untrained_head(parent.adapter))
 
 
 def _build_candidate(name: str, recipe: Recipe, parent: Parent) -> Candidate:

@@ -172,7 +172,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         return {}
 
     def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float | None:
-        """Return the loss of a naive prediction, which sets the tolerance; None for the untrained model's."""
+        """Return the loss of a naive prediction, which scales thresholds; None for the untrained model's."""
         return None
 
     def prepare(self, fields: Fields) -> Fields:
@@ -250,7 +250,8 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         for reason, count in sample.rejected.most_common():
             request.warn(f"at least {count} record(s) would be rejected: {reason}")
         return settings | {
-            "tolerance": round_to_two_digits(_TOLERANCE_SHARE * baseline_nats),
+            # That of a classifier follows the draft's training settings.
+            "tolerance": None if data.labels else round_to_two_digits(_TOLERANCE_SHARE * baseline_nats),
             "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * baseline_nats),
         }
 

@@ -29,7 +29,7 @@ from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 
 MAX_CACHED_FILES = 2 * MAX_CONTRIBUTIONS + 2
-"""Fits the largest vote: the parent, the proposals, a step towards each, and their aggregate."""
+"""Fits the largest job: the parent, the proposals, a step towards each, and their aggregate."""
 _MAX_DECODED_BYTES = 128 << 20
 """Proposals are decoded once, into memory, up to this total size. Above it, each aggregate decodes them."""
 

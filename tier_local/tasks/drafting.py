@@ -11,7 +11,6 @@ from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
-    fit_tolerance,
     limit_learning_rate,
     merge_settings,
 )
@@ -131,10 +130,6 @@ def draft(
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
-        if "tolerance" in settings:
-            settings["tolerance"] = fit_tolerance(
-                Draft.parse(settings).to_spec(), size, settings["tolerance"]
-            )
         return Task(Draft.parse(settings).shorten().settings, cache)
 
 

@@ -68,13 +68,12 @@ def test_each_node_trains_and_evaluates_once(sim: Sim) -> None:
         assert node.inner.jobs["evaluate"] == 1
 
 
-def test_rejected_proposal_is_excluded_without_another_evaluation(sim: Sim) -> None:
+def test_rejected_proposal_costs_one_more_evaluation(sim: Sim) -> None:
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
     assert sim.coordinate() is Phase.FINAL
     jobs = {address: node.inner.jobs["evaluate"] for address, node in sim.nodes.items()}
-    # Only the rejected proposer had not evaluated the aggregate without its own proposal.
-    assert jobs == {address: 2 if address == sim.chain.proposers[0] else 1 for address in sim.nodes}
+    assert jobs == dict.fromkeys(sim.nodes, 2)
 
 
 def test_journal_records_every_stage_with_its_bytes(sim: Sim) -> None:

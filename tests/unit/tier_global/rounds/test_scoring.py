@@ -9,6 +9,7 @@ import pytest
 
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.task.adapter import FullFineTuning
 from contracts.task.parent import read_parent
 from tests.support.global_sim import (
     INITIAL_ADAPTER,
@@ -112,6 +113,34 @@ def test_the_largest_vote_is_one_job(node: str) -> None:
     voter = FakeVoter(node=node)
     voter.scores(at_levels(*range(14), 100, 200))
     assert list(map(len, voter.jobs)) == [16]
+
+
+def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
+    def encode(hidden: float, head: float) -> bytes:
+        return MANIFEST.encode(
+            {"layer.a": np.full((2, 3), hidden, np.float32), "layer.b": np.full(4, head, np.float16)}
+        )
+
+    digest = sha256_digest(initial := encode(0.1, 0))
+    spec = SPEC.model_copy(
+        update={"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
+    )
+    parent = read_parent(spec, digest, initial)
+    files = [encode(-5, -5), *(encode(1, head) for head in range(1, 16))]
+    entries = [entry(node, sha256_digest(data), data) for node, data in zip(NODES, files, strict=True)]
+    proposals = {key: MANIFEST.decode(data) for key, data in STORED.items()}
+
+    def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
+        assert len(candidates) <= 16
+        losses = {digest: 2.0}
+        for each in candidates:
+            assert each.recipe is not None
+            model = MANIFEST.decode(b"".join(each.recipe.iter_chunks(spec, parent.adapter, proposals)))
+            losses[each.digest] = 2 - float(model["layer.a"].mean() * model["layer.b"].mean())
+        return losses
+
+    attacker, *honest = score_proposals(FILES[0], spec, parent, entries, "", evaluate).scores_micronats
+    assert attacker < 0 < min(honest)
 
 
 def test_own_proposal_is_not_scored() -> None:

@@ -16,7 +16,6 @@ import torch
 from PIL import Image
 
 import collegium
-from contracts.task.defaults import fit_tolerance
 from contracts.task.tags import BUILTIN_TAGS
 from tests.support.kind_data import make_images, make_series, make_table, write_rows
 from tier_local.data.layout import parse_assignments
@@ -65,12 +64,14 @@ def test_the_tolerance_grows_with_a_round_but_stays_below_the_loss_of_a_rare_out
     table: dict[str, Any],
 ) -> None:
     task = Task(table).update(training={"steps": 2000})
-    short, longer, longest = (fit_tolerance(task.spec, size, 0.1) for size in (50, 300, 10**6))
-    assert 0.035 == short < longer < longest < 0.25
+    short, longer, longest = (
+        task.update(hospital_size=size).terms.tolerance_micronats for size in (50, 300, 10**6)
+    )
+    assert 35_000 == short < longer < longest < 250_000
     rare = task.update(
         data={"stratum_weights": dict(zip(table["data"]["labels"], (0.99, 0.01), strict=True))}
     )
-    assert fit_tolerance(rare.spec, 10**6, 0.1) == 0.014
+    assert rare.terms.tolerance_micronats == 14_000
 
 
 def test_a_robust_draft_averages_the_closest_majority() -> None:
