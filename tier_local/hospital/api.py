@@ -213,7 +213,8 @@ async def upload_dataset(
     )
 
 
-@operate.post("/v1/tasks/{digest}/personalization", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+# The caller chooses the model, and exact losses under chosen models can spell out a record.
+@policy.post("/v1/tasks/{digest}/personalization", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
 async def personalize_model(
     spec: OfferDep,
     hospital: HospitalDep,

@@ -38,7 +38,14 @@ def client(file: Path) -> TestClient:
     [
         (
             hospital.API,
-            {"approve_plugin", "approve_task", "change_policy", "export_model", "download_export"},
+            {
+                "approve_plugin",
+                "approve_task",
+                "change_policy",
+                "personalize_model",
+                "export_model",
+                "download_export",
+            },
         ),
         (
             node.API,
