@@ -1,5 +1,6 @@
 """`collegium draft` and `collegium check`: write a task for sample data, and check data against a task."""
 
+import os
 import secrets
 import shlex
 import sys
@@ -122,11 +123,14 @@ def check(
     """
     from tier_local.data.identifiers import load_detector
     from tier_local.data.layout import parse_assignments
+    from tier_local.data.records import HELDOUT_FILE, TEST_FILE
     from tier_local.tasks.check import preview_record, write_split
     from tier_local.tasks.check_report import format_check_report
     from tier_local.tasks.task import Task
 
     with handle_errors(as_json):
+        if out is not None and os.path.exists(out / TEST_FILE) and not os.path.exists(out / HELDOUT_FILE):
+            raise InvalidInputError(f"--out would replace your {out / TEST_FILE}; choose another folder")
         detector, loaded = load_detector(presidio, print_status), Task.load(task, model_cache)
         terms = loaded.terms
         checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress)

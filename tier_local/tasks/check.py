@@ -22,6 +22,7 @@ from tier_local.data.identifiers import Detector, count_identifiers, match_patte
 from tier_local.data.layout import Header, Layout
 from tier_local.data.records import (
     HELDOUT_FILE,
+    RECORD_FILES,
     TEST_FILE,
     TRAINING_FILE,
     InvalidRecordError,
@@ -235,7 +236,7 @@ def load_records(
     columns: Mapping[str, str] | None = None,
     on_rejected: Callable[[str], None] | None = None,
 ) -> list[Record]:
-    """Load the records that `check_data` accepts, or those of a site's `heldout.jsonl`.
+    """Load the records that `check_data` accepts, or those of a file that `write_split` wrote.
 
     With `on_rejected`, the rows that a site would reject are left out, and it gets a message for each reason.
 
@@ -259,7 +260,8 @@ def _holds_site_records(file: RowFile, data: Data) -> bool:
         with suppress(InvalidRecordError):
             first = RecordReader(data).record(json.dumps(Header(file).rows[0]).encode())
             # A user's own file can have the same keys as a site's, and still need converting.
-            return bool(first.fields or first.patient) or file.path.name == HELDOUT_FILE
+            is_part = file.path.name in RECORD_FILES and file.path.with_name(HELDOUT_FILE).exists()
+            return bool(first.fields or first.patient) or is_part
     return False
 
 

@@ -113,3 +113,11 @@ def test_a_data_set_without_patients_does_not_prevent_a_withdrawal(site: Site, t
     done = site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
     assert (done.records_by_dataset, done.blocked_datasets) == ({"named": 1, "unnamed": 0}, ["unnamed"])
     assert decode_refusal_rule(site.request(table, "train")) is Rule.CONSENT
+
+
+def test_a_split_replaces_only_its_own_test_file(table: DraftedTask, tmp_path: Path) -> None:
+    (own := tmp_path / "test.jsonl").write_text("mine")
+    run("check", table.file, table.rows, "--out", tmp_path, exit_code=2)
+    assert own.read_text() == "mine"
+    for _ in range(2):
+        run("check", table.file, table.rows, "--out", tmp_path / "out")

@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -191,3 +192,13 @@ def test_the_loader_locates_rejected_rows_and_skips_them_only_on_request(tmp_pat
     with pytest.raises(InvalidInputError, match=r"line 3: label:.*labels"):
         load_records(kind, file)
     assert (len(load_records(kind, file, on_rejected=messages.append)), len(messages)) == (1, 1)
+
+
+def test_a_sites_test_file_is_not_converted_again(tmp_path: Path) -> None:
+    (file := tmp_path / "test.jsonl").write_text('{"text": "Why?", "label": "a"}\n')
+    kind, columns = FixedLayoutKind(CHOICES, make_tokenizer()), {"prompt": "question"}
+    with patch.object(FixedLayoutKind, "detect_layout", CausalLm.detect_layout):
+        with pytest.raises(InvalidInputError, match="question"):
+            load_records(kind, file, columns)
+        file.with_name("heldout.jsonl").touch()
+        assert load_records(kind, file, columns) == list(read_records(file, CHOICES))
