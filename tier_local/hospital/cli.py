@@ -72,7 +72,7 @@ def init(
         typer.Option(
             "--data",
             readable=False,
-            help="Folder with train.jsonl and heldout.jsonl. Default: the site's own.",
+            help="Folder with train.jsonl, heldout.jsonl and test.jsonl. Default: the site's own.",
         ),
     ] = None,
     model: Annotated[str | None, typer.Option(help="Base model to fetch now: hub:NAME or a folder.")] = None,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from collegium.system.checks import Check, all_pass, check_disk_space, check_sandbox, failed, note, ok
 from contracts.task import TaskSpec
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, count_records
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, count_records
 from tier_local.devices import count_gpus, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
@@ -159,6 +159,13 @@ def _check_records(folder: Path, settings_file: Path, *, is_needed: bool) -> Ite
             yield ok(f"records for {use}", f"{count_records(file)} in {file}")
         except (InnerRoundError, OSError) as error:
             yield failed(f"records for {use}", f"{error}; {remedy}")
+    try:
+        yield ok("records for testing", f"{count_records(folder / TEST_FILE)} in {folder / TEST_FILE}")
+    except (InnerRoundError, OSError) as error:
+        yield note(
+            "records for testing",
+            f"{error}; `collegium hospital personalize` needs patients who were set aside before the task",
+        )
 
 
 def _check_connection(hospital: HospitalSettings, settings_file: Path, now: datetime) -> Iterator[Check]:

@@ -161,6 +161,16 @@ def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) ->
     assert "Miller" not in str(found)
 
 
+@pytest.mark.parametrize(("text", "state"), [(None, "note"), ("", "note"), ('{"text": "a"}', "ok")])
+def test_hospital_doctor_notes_missing_test_records(
+    hospital: HospitalSettings, text: str | None, state: str
+) -> None:
+    if text is not None:
+        (hospital.data_folder / "test.jsonl").write_text(text)
+    found = hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), None, NOW)
+    assert [check.state for check in found if check.name == "records for testing"] == [state]
+
+
 def test_hospital_doctor_checks_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
     file = hospital.policy_file
     first = json.loads(file.read_bytes())
