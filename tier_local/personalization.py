@@ -29,6 +29,7 @@ from tier_local.site.policy.resources import (
     restore_memory_limit,
     select_permitted_device,
 )
+from tier_local.site.records import Selection
 from tier_local.site.settings import SiteFile
 from tier_local.training.label_offsets import compute_offsets
 from tier_local.training.local import LocalTrainer, SiteExamples
@@ -130,7 +131,7 @@ def personalize(
             )
         details = {
             "too_long": records.test.too_long,
-            "notes": tuple(_list_caveats(spec, initial)),
+            "notes": tuple(_list_caveats(spec, initial, records)),
             "relaxed_rules": run.relaxed_rules,
             "adapter_digests": {name: file_digest(file) for name, file in run.adapters.items()},
         }
@@ -139,7 +140,14 @@ def personalize(
     return comparison
 
 
-def _list_caveats(spec: TaskSpec, initial: Tensors) -> Iterator[str]:
+def _list_caveats(spec: TaskSpec, initial: Tensors, records: Selection) -> Iterator[str]:
+    trained, tested = ({each.stratum for each in part.examples} for part in (records.training, records.test))
+    if (labels := spec.data.labels) and (untested := trained - tested):
+        more = f" or {len(untested) - 1} more of your labels" if len(untested) > 1 else ""
+        yield (
+            f"no test record has the label {labels[min(untested)]!r}{more}, "
+            "so the comparison favors models that overlook such patients"
+        )
     if digest_chunks(spec.manifest.iter_chunks(initial)) != spec.initial_adapter_digest:
         yield f"{ALONE} started from a new initial adapter, because this machine cannot recompute the task's"
     if spec.training.trainer != BUILTIN_TRAINER:

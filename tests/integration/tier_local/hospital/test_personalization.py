@@ -96,7 +96,10 @@ def test_test_patients_influence_no_model(site: Site, task: DraftedTask) -> None
     before = personalize(site, task)
     file = site.home / "records/test.jsonl"
     file.write_text(file.read_text().replace('"yes"', '"no"'))
-    assert personalize(site, task).adapter_digests == before.adapter_digests
+    after = personalize(site, task)
+    assert after.adapter_digests == before.adapter_digests
+    assert not before.notes
+    assert "'yes'" in after.notes[0]
     assert math.isnan(site.hospital.read_comparison(task.spec.digest).models["alone"]["auroc"].value)
 
 
