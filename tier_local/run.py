@@ -397,6 +397,8 @@ class Run:
         )
         tensors, kind = self.load_adapter(adapter), self._kind
         make_output_folder(Path(out))
+        if hospital is not None:
+            Path(out).chmod(0o700)
         kind.export(self.spec, tensors, options, Path(out))
         return Path(out)
 

@@ -178,6 +178,7 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
     assert site.hospital.read_privacy_budget() == spent
     folder = collegium.Run.load(site.hospital.find_results(task.spec.digest)).export(tmp_path / "model")
     assert "ε" not in (folder / "README.md").read_text()
+    assert not folder.stat().st_mode & 0o077
 
 
 def test_the_api_personalizes_compares_and_exports(
