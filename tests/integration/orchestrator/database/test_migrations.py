@@ -83,6 +83,8 @@ def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, database
             "spec_metadata.plugin_digest",
         ):
             connection.exec_driver_sql("ALTER TABLE {} DROP COLUMN {}".format(*column.split(".")))
+        connection.exec_driver_sql("ALTER TABLE spec_metadata ADD COLUMN early_stopping JSON")
+        connection.exec_driver_sql("DROP TABLE round_aggregates")
         connection.exec_driver_sql("DROP TABLE template_statistics")
         connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")
     migrate(url)
