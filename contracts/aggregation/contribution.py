@@ -127,15 +127,16 @@ def aggregate_slices(
 
 
 def interpolate_slices(
-    rule: AggregationRule, parent: Tensors, adapter: Tensors, step: float
+    rule: AggregationRule, parent: Tensors, steps: Sequence[tuple[Tensors, float]]
 ) -> Iterator[NamedTensor]:
-    """Yield ``parent + step * (adapter - parent)`` as ``(name, values)`` pairs, in the space of ``rule``.
+    """Yield ``parent + Σ step * (adapter - parent)`` as ``(name, values)`` pairs, in the space of ``rule``.
 
     Raises:
         InvalidAdapterError: Names, shapes or dtypes differ from the parent's, or a value is not finite.
     """
-    _require_same_layout(adapter, parent)
-    return _combine(rule, [(parent, 1 - step), (adapter, step)], 1.0, parent)
+    for adapter, _ in steps:
+        _require_same_layout(adapter, parent)
+    return _combine(rule, [(parent, 1 - _total([step for _, step in steps])), *steps], 1.0, parent)
 
 
 def _combine(

@@ -24,27 +24,30 @@ from contracts.task import TaskSpec
 
 
 class Recipe(BaseModel):
-    """An adapter described as a step towards one proposal, or as an aggregate without the outer optimiser.
+    """An adapter described as steps towards proposals, or as an aggregate without the outer optimiser.
 
     Attributes:
         proposals: The proposal files' digests, in ascending order of their nodes' addresses.
-        weights: Each proposal's weight in the task's aggregation rule. None stands for the parent plus
-            the kind's `score_step` of a single proposal's update, whatever the rule.
-        is_head_only: That step changes only the tensors that `find_untrained_head` returns.
+        weights: Each proposal's weight in the task's aggregation rule. None for steps, whatever the rule.
+        steps: The fraction of each proposal's update that is added to the parent. Default: the kind's
+            `score_step`, of a single proposal.
+        is_head_only: The steps change only the tensors that `find_untrained_head` returns.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     proposals: Annotated[tuple[Digest, ...], Field(min_length=1, max_length=MAX_CONTRIBUTIONS)]
     weights: tuple[Annotated[int, Field(ge=0, lt=MAX_WEIGHT)], ...] | None = None
+    steps: tuple[Annotated[float, Field(gt=0, le=1)], ...] | None = None
     is_head_only: bool = False
 
     @model_validator(mode="after")
     def _check_weights(self) -> Self:
-        if len(self.proposals) != (1 if self.weights is None else len(self.weights)):
-            raise ValueError("a recipe needs one weight per proposal")
-        if self.is_head_only and self.weights is not None:
-            raise ValueError("only a step can be limited to the head")
+        if self.weights is not None and (self.steps is not None or self.is_head_only):
+            raise ValueError("a recipe is either an aggregate or steps")
+        shares = self.steps if self.weights is None else self.weights
+        if len(self.proposals) != (1 if shares is None else len(shares)):
+            raise ValueError("a recipe needs one weight or step per proposal")
         return self
 
     @classmethod
@@ -73,11 +76,12 @@ class Recipe(BaseModel):
             NonFiniteError: The aggregate contains NaN or infinity.
         """
         if self.weights is None:
-            target = proposals[self.proposals[0]]
+            targets = [proposals[digest] for digest in self.proposals]
             if self.is_head_only:
-                target = {**parent, **{name: target[name] for name in find_untrained_head(parent)}}
-            step = interpolate_slices(spec.aggregation, parent, target, spec.data.tags.score_step)
-            return spec.manifest.encode_slices(step)
+                head = find_untrained_head(parent)
+                targets = [{**parent, **{name: each[name] for name in head}} for each in targets]
+            steps = list(zip(targets, self.steps or [spec.data.tags.score_step], strict=True))
+            return spec.manifest.encode_slices(interpolate_slices(spec.aggregation, parent, steps))
         # Only the order of the nodes matters, so their positions stand in for their addresses.
         contributions = [
             Contribution(hex(position), digest, proposals[digest], weight)

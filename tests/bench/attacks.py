@@ -4,7 +4,6 @@ The attackers are the first networks. `DATA` is the folder of the data sets, and
 (default: 3).
 """
 
-import json
 import math
 import os
 import sys
@@ -31,7 +30,7 @@ from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS, Scenario
 from tests.bench._size import TINY
 from tests.support.kind_data import Rows
-from tier_local.data.records import RecordReader
+from tier_local.tasks.check import load_records
 from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.learner import Learner
 
@@ -49,11 +48,9 @@ class _Played:
 
     def compute_accuracy(self, site: str, rows: Rows | None = None) -> float:
         """Test the final model with a site's label offsets, by default on that site's test patients."""
-        kind, reader = self.task.load_kind(), RecordReader(self.spec.data)
+        kind = self.task.load_kind()
         own, test = (
-            kind.encode(
-                [reader.record(json.dumps({"fields": kind.prepare(row)}).encode()) for row in each]
-            ).examples
+            kind.encode(load_records(kind, each)).examples
             for each in (self.scenario.rows[site], rows or self.scenario.tests[site])
         )
         test, model = with_offsets(test, compute_offsets(kind, own)), Learner(kind, self.spec, 1).model

@@ -1,11 +1,12 @@
 """How a voter scores a round's proposals: each one by itself, against the parent.
 
 A proposal's score is ``loss(parent) - loss(parent + score_step * update)`` in micronats. It depends on no
-other proposal, on no weight and not on the number of networks. The node only describes these adapters; its
+rival proposal, on no weight and not on the number of networks. The node only describes these adapters; its
 hospitals compute and evaluate them, normally in one inner job.
 
-While a new model's last layer is zero, reversing two layers gives a good model that cancels the honest
-updates in the mean. A step in that layer alone exposes it, so the lower of the two gains counts.
+A good model can still ruin a mean, so some proposals get further probes, and the lowest gain counts. While a
+new model's last layer is zero, a step in that layer alone exposes an update that reverses two layers. A long
+update is also mixed with the voter's own, which exposes rescaled layers and noise behind a layer of zeros.
 
 Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
 could build an adapter that overflows on one word and learn from the chain which network has such a patient.
@@ -22,6 +23,7 @@ import numpy as np
 from contracts.adapter.manifest import Tensors
 from contracts.adapter.slices import iter_named_slices
 from contracts.aggregation import Contribution
+from contracts.aggregation.inner_products import factor_gram_matrix
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS, NoOuterOptimiser
 from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapterError
@@ -38,6 +40,9 @@ MAX_MAGNITUDE_RATIO = 2.0**16
 
 The limit is relative so that an accepted adapter just below it cannot push later honest ones over it.
 """
+_OWN_STEP, _MIXED_STEP = 0.5, 0.25
+_LONG_UPDATE_RATIO = 2
+"""An update is long if its norm exceeds this multiple of the norm of the voter's own."""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 
 LossByDigest = Mapping[str, float]
@@ -77,6 +82,14 @@ class Vote:
 
     scores_micronats: tuple[int, ...]
     losses_nats: LossByDigest
+
+
+@dataclass(frozen=True)
+class _Probe:
+    """An adapter that contains a proposal, and the one without it: by default, the parent."""
+
+    after: Candidate
+    before: Candidate | None = None
 
 
 Evaluate = Callable[[Sequence[Candidate]], LossByDigest]
@@ -196,16 +209,9 @@ def score_proposals(
     limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
     readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
     usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
-    probes = {"step": False, "head": True} if _needs_head_probe(spec, parent) else {"step": False}
-    steps = {
-        index: [
-            _build_candidate(f"{name}-{index}", Recipe(proposals=(each.digest,), is_head_only=only), parent)
-            for name, only in probes.items()
-        ]
-        for index, each in usable.items()
-        if each.node != voter
-    }
-    candidates = list({each.digest: each for own in steps.values() for each in own}.values())
+    probes = _plan_probes(spec, parent, usable, voter)
+    needed = (each for own in probes.values() for probe in own for each in (probe.before, probe.after))
+    candidates = list({each.digest: each for each in needed if each}.values())
     has_room = not candidates or len(candidates) % MAX_CONTRIBUTIONS > 0
     if usable and has_room and isinstance(spec.outer_optimiser, NoOuterOptimiser):
         # It enters no score. If all proposals are accepted, it saves the attestation a job of its own.
@@ -224,14 +230,50 @@ def score_proposals(
     def score(index: int, entry: ProposalEntry) -> int:
         if entry.node == voter:
             return 0
-        if index not in steps:
+        if index not in probes:
             return entry.sentinel_micronats or BROKEN_SCORE
         if not all(math.isfinite(job[parent.digest]) for job in jobs):
             # This voter cannot evaluate at all, for lack of records for example. No proposal is to blame.
             return UNAVAILABLE_SCORE
-        return min(gains[each.digest] for each in steps[index])
+        lowest = min(
+            gains[each.after.digest] - gains[(each.before or parent).digest] for each in probes[index]
+        )
+        return max(lowest, -SCORE_LIMIT_MICRONATS)
 
     return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), jobs[-1])
+
+
+def _plan_probes(
+    spec: TaskSpec, parent: Parent, usable: Mapping[int, Contribution], voter: str
+) -> dict[int, list[_Probe]]:
+    """Return the probes of the other networks' proposals, by index."""
+
+    def build(name: str, *steps: tuple[Contribution, float], is_head_only: bool = False) -> Candidate:
+        digests, sizes = tuple(each.digest for each, _ in steps), tuple(size for _, size in steps)
+        return _build_candidate(
+            name, Recipe(proposals=digests, steps=sizes, is_head_only=is_head_only), parent
+        )
+
+    def compute_norm(each: Contribution) -> float:
+        return math.sqrt(factor_gram_matrix([each.tensors], parent.adapter)[0, 0])
+
+    step, others = spec.data.tags.score_step, {at: each for at, each in usable.items() if each.node != voter}
+    probes = {at: [_Probe(build(f"step-{at}", (each, step)))] for at, each in others.items()}
+    if _needs_head_probe(spec, parent):
+        for at, each in others.items():
+            probes[at].append(_Probe(build(f"head-{at}", (each, step), is_head_only=True)))
+    # LoRA's factors hide nothing if only their products are averaged.
+    if spec.aggregation.space == "updates":
+        return probes
+    own = next((each for each in usable.values() if each.node == voter), None)
+    max_norm = _LONG_UPDATE_RATIO * compute_norm(own) if own else math.inf
+    for at, each in others.items():
+        if own and compute_norm(each) > max_norm:
+            mixed = build(f"mix-{at}", (own, _OWN_STEP), (each, _MIXED_STEP))
+            probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP))))
+        elif not own and step != _MIXED_STEP:
+            probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP))))
+    return probes
 
 
 def _needs_head_probe(spec: TaskSpec, parent: Parent) -> bool:

@@ -111,7 +111,7 @@ def test_opposite_noise_scores_below_zero() -> None:
 @pytest.mark.parametrize("node", [NODES[0], ""])
 def test_the_largest_vote_is_one_job(node: str) -> None:
     voter = FakeVoter(node=node)
-    voter.scores(at_levels(*range(14), 100, 200))
+    voter.scores(at_levels(*range(16, 32)))
     assert list(map(len, voter.jobs)) == [16]
 
 
@@ -143,9 +143,49 @@ def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
     assert attacker < 0 < min(honest)
 
 
+@pytest.mark.parametrize(
+    ("start", "attack"),
+    [
+        ((1, 1, 0, 0), (90, -50, 0, 0)),
+        ((1, 1, 1, 1), (1e3, 1e3, 1e-3, 1e-3)),
+        ((2, -2, 2, -2), (-2, 2, -2, 2)),
+    ],
+    ids=["noise behind zeros", "rescaled layers", "permuted units"],
+)
+def test_weights_that_predict_as_the_parent_but_ruin_a_mean_score_below_zero(
+    start: tuple[float, ...], attack: tuple[float, ...]
+) -> None:
+    def encode(weights: Sequence[float]) -> bytes:
+        return MANIFEST.encode({**PARENT.adapter, "layer.b": np.array(weights, np.float16)})
+
+    def predict(data: bytes) -> float:
+        hidden, head = MANIFEST.decode(data)["layer.b"].astype(float).reshape(2, 2)
+        return float(hidden @ head)
+
+    spec = SPEC.model_copy(update={"data": SPEC.data.model_copy(update={"kind": "forecasting"})})
+    parent = read_parent(SPEC, sha256_digest(encode(start)), encode(start))
+    files = [encode((*start[:2], start[2] + gain, start[3])) for gain in (0.2, 0.5)] + [encode(attack)]
+    entries = [entry(NODES[at], sha256_digest(data), data) for at, data in enumerate(files)]
+    proposals = {key: MANIFEST.decode(data) for key, data in STORED.items()}
+
+    def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
+        models = {
+            each.digest: b"".join(each.recipe.iter_chunks(spec, parent.adapter, proposals))
+            for each in candidates
+            if each.recipe
+        }
+        target = predict(encode(start)) + 1
+        return {parent.digest: 1.0} | {key: abs(predict(data) - target) for key, data in models.items()}
+
+    _, honest, attacker = score_proposals(
+        FILES[0], spec, parent, entries, NODES[0], evaluate
+    ).scores_micronats
+    assert attacker < -250_000 < 0 < honest
+
+
 def test_own_proposal_is_not_scored() -> None:
     voter = FakeVoter(node=NODES[0])
-    assert voter.scores(at_levels(0.1, 0.5))[0] == 0
+    assert voter.scores(at_levels(0.4, 0.5))[0] == 0
     assert voter.jobs == [["step-1", "all"]]
 
 
