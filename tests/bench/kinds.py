@@ -41,7 +41,7 @@ from tests.support.kind_data import Rows, save_tiny_encoder
 from tests.support.task_specs import changed
 from tier_global.node.inner import EvaluationResult
 from tier_local.data.records import TRAINING_FILE, read_records
-from tier_local.report import ADAPTER_FILE
+from tier_local.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.training.learner import Learner
 
 _POISONER = "poisoner"
@@ -72,11 +72,15 @@ class _Replaying:
 
     backend: LocalTierBackend
     proposals: dict[int, bytes] = field(default_factory=dict)
+    report: bytes = b"{}"
+    """States the network's size. The poisoner states none, and so gets the median weight."""
 
     def train(self, job: Job, files: JobFiles, out: Path) -> None:
         if job.round_number not in self.proposals:
             self.backend.train(job, files, out)
             self.proposals[job.round_number] = (out / ADAPTER_FILE).read_bytes()
+            self.report = (out / REPORT_FILE).read_bytes()
+        (out / REPORT_FILE).write_bytes(self.report)
         (out / ADAPTER_FILE).write_bytes(self.proposals[job.round_number])
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
