@@ -54,6 +54,8 @@ PRIVACY = {
 
 def with_privacy(draft: dict[str, Any], **privacy: Any) -> dict[str, Any]:
     """Return a draft with differential privacy."""
+    if draft.get("aggregation", {}).get("rule") == "weighted_mean":
+        draft = draft | {"aggregation": draft["aggregation"] | {"rule": "mean"}}
     return draft | {
         "privacy": PRIVACY | privacy,
         "data": draft["data"] | {"stratum_weights": "examples", "max_vote_examples": None},
