@@ -90,6 +90,8 @@ class _Probe:
 
     after: Candidate
     before: Candidate | None = None
+    scale: float = 1
+    """Converts the gain to the kind's step, for which the tolerance is meant."""
 
 
 Evaluate = Callable[[Sequence[Candidate]], LossByDigest]
@@ -236,9 +238,10 @@ def score_proposals(
             # This voter cannot evaluate at all, for lack of records for example. No proposal is to blame.
             return UNAVAILABLE_SCORE
         lowest = min(
-            gains[each.after.digest] - gains[(each.before or parent).digest] for each in probes[index]
+            each.scale * (gains[each.after.digest] - gains[(each.before or parent).digest])
+            for each in probes[index]
         )
-        return max(lowest, -SCORE_LIMIT_MICRONATS)
+        return max(round(lowest), -SCORE_LIMIT_MICRONATS)
 
     return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), jobs[-1])
 
@@ -270,9 +273,9 @@ def _plan_probes(
     for at, each in others.items():
         if own and compute_norm(each) > max_norm:
             mixed = build(f"mix-{at}", (own, _OWN_STEP), (each, _MIXED_STEP))
-            probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP))))
+            probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP)), step / _MIXED_STEP))
         elif not own and step != _MIXED_STEP:
-            probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP))))
+            probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP)), scale=step / _MIXED_STEP))
     return probes
 
 
