@@ -50,12 +50,11 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     assert site.run("plugin", "list")["plugins"][0]["problem"]
     assert not site.run("plugin", "approve", wheel, "--digest", digest)["problem"]
 
-    # With all weights zero, the Brier score is 0.5, and the cross-entropy would be 0.69.
+    # With only the label offsets left, the Brier score is near 0.5, and the cross-entropy would be 0.69.
     manifest = task.spec.manifest
     task.initial = manifest.encode({name: 0 * each for name, each in manifest.decode(task.initial).items()})
-    assert (
-        decode_success(site.request(task, "evaluate")).sums["parent"].to_stratum_sums(2).loss_nats(1) == 0.5
-    )
+    sums = decode_success(site.request(task, "evaluate")).sums["parent"].to_stratum_sums(2)
+    assert sums.loss_nats(1) == pytest.approx(0.5, abs=0.01)
 
     site.run("plugin", "revoke", digest)
     assert decode_refusal_rule(site.request(task, "train")) is Rule.PLUGINS
