@@ -17,7 +17,7 @@ MILLION = 1_000_000
 _DEFAULT_RIDGE_MILLIONTHS = 50_000
 
 Weights = Literal["equal", "size"]
-"""How contributions are weighted: equally, or by their networks' sizes; see ``weights``."""
+"""The weighting of contributions: equal, or by their networks' sizes; see ``weights``."""
 
 Space = Literal["factors", "updates"]
 """What is averaged and compared: the stored tensors, or the LoRA updates B · A."""

@@ -75,7 +75,7 @@ class ProgressResponse(ResponseModel):
 
 
 class AggregateChecksResponse(ResponseModel):
-    """How the models of a task's final rounds compare with the aggregates that the hub computed.
+    """A comparison of a task's final models with the aggregates that the hub computed.
 
     `forged_round` is the first round whose model differs, and `unchecked_rounds` are those that the hub has
     not computed. Voided rounds count as neither.

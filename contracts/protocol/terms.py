@@ -186,7 +186,7 @@ class Terms(BaseModel):
 
     @property
     def tolerated_dishonest(self) -> int:
-        """How many dishonest networks every round survives, even one with the fewest seats allowed."""
+        """The number of dishonest networks that a round with only ``min_seats`` seats survives."""
         return count_tolerated_dishonest(self.min_seats, self.voters)
 
     def describe_fault_tolerance(self) -> str:

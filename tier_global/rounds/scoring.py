@@ -1,4 +1,4 @@
-"""How a voter scores a round's proposals: each one by itself, against the parent.
+"""Scores a round's proposals for a voter: each one by itself, against the parent.
 
 A proposal's score is ``loss(parent) - loss(parent + score_step * update)`` in micronats. It depends on no
 rival proposal, on no weight and not on the number of networks. The node only describes these adapters; its
