@@ -30,7 +30,7 @@ from contracts.aggregation.spec import (
     WeightedMean,
 )
 from contracts.aggregation.trimmed_mean import trimmed_mean
-from contracts.aggregation.weighted_mean import weighted_mean
+from contracts.aggregation.weighted_mean import weighted_mean, weighted_mean_of_changes
 from contracts.errors import DtypeMismatchError, MissingTensorError, ShapeMismatchError, UnexpectedTensorError
 
 MAX_WEIGHT = 1 << 29
@@ -117,6 +117,10 @@ def aggregate_slices(
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
+    if isinstance(rule, WeightedMean) and rule.space == "factors":
+        return map_slices(
+            lambda some: weighted_mean_of_changes(some[0], some[1:], weights_N), [parent, *adapters_N]
+        )
     coefficients_N = _coefficients(rule, adapters_N, weights_N, parent)
     total = _total(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
     if isinstance(rule, ClosestMajority):

@@ -52,7 +52,7 @@ class Mean(_Rule):
 
 
 class WeightedMean(_Rule):
-    """The mean, weighted by the networks' sizes."""
+    """The mean, weighted by the networks' sizes. In the space `factors`, unchanged values are left out."""
 
     rule: Literal["weighted_mean"]
 

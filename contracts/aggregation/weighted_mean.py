@@ -35,3 +35,37 @@ def weighted_mean(
         return np.divide(sum_B, total, out=sum_B)
 
     return map_blocks(adapters_N, kernel)
+
+
+def weighted_mean_of_changes(
+    parent: Tensors, adapters_N: Sequence[Tensors], weights_N: Sequence[int]
+) -> dict[str, FloatArray]:
+    """Return each value's weighted mean over the adapters that changed it, or the parent's if none did.
+
+    A network gets no gradient for a label or a category that it lacks. Counting its unchanged values would
+    dilute what the others learned (HeteroFL, arXiv:2010.01264). Where all adapters changed a value, the
+    result is that of `weighted_mean`.
+
+    Args:
+        parent: The adapter that the others were trained from.
+        adapters_N: Adapters with the parent's names, shapes and dtypes.
+        weights_N: Weight of each adapter, below 2²⁹.
+
+    Raises:
+        NonFiniteError: The result contains NaN or infinity.
+    """
+    scratch = Scratch()
+
+    def kernel(rows: Sequence[FloatArray]) -> Float64Array:
+        parent_B, *rows_N = rows
+        sum_B, total_B = scratch.zeros(parent_B.size), np.full(parent_B.size, float(sum(weights_N)))
+        for row, weight in zip(rows_N, weights_N, strict=True):
+            wide = scratch.widened(row)
+            np.multiply(wide, weight, out=wide)
+            unchanged = np.flatnonzero(row == parent_B)
+            wide[unchanged] = 0
+            total_B[unchanged] -= weight
+            np.add(sum_B, wide, out=sum_B)
+        return np.where(total_B > 0, sum_B / total_B, parent_B)
+
+    return map_blocks([parent, *adapters_N], kernel)

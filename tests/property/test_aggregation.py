@@ -122,15 +122,17 @@ def test_means_match_a_pure_python_reference(case: tuple[list[Contribution], Ten
         weights = [1.0] * len(weights)
     for name, like in parent.items():
         plain, weighted = [], []
-        for values in values_by_element(contributions, name):
-            total = weighted_total = 0.0
+        for values, old in zip(values_by_element(contributions, name), like.ravel().tolist(), strict=True):
+            total = weighted_total = divisor = 0.0
             for value, weight in zip(values, weights, strict=True):
                 total += value
-                weighted_total += weight * value
+                if value != old:
+                    weighted_total += weight * value
+                    divisor += weight
                 # The product of a weight and a float32 is exact.
                 assert Fraction(weight * value) == Fraction(weight) * Fraction(value)
             plain.append(total / len(values))
-            weighted.append(weighted_total / sum(weights))
+            weighted.append(weighted_total / divisor if divisor else old)
         assert run_rule({"rule": "mean"}, contributions, parent)[name].tobytes() == cast(plain, like)
         assert run_rule({"rule": "weighted_mean"}, contributions, parent)[name].tobytes() == cast(
             weighted, like
@@ -184,7 +186,8 @@ def test_krum_and_multi_krum_match_exact_arithmetic(
         contributions,
         parent,
     )
-    expected = run_rule({"rule": "weighted_mean"}, [contributions[i] for i in kept], parent)
+    unlike_all = {name: values + 0.5 for name, values in parent.items()}
+    expected = run_rule({"rule": "weighted_mean"}, [contributions[i] for i in kept], unlike_all)
     for name in SHAPES:
         np.testing.assert_array_equal(best[name], contributions[ranked[0]].tensors[name])
         assert several[name].tobytes() == expected[name].tobytes()

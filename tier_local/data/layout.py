@@ -84,7 +84,10 @@ def get_nested(fields: Mapping[str, Any], name: str) -> Any:
     if inner and isinstance(within, str):
         within = parse_cell(within)
     if isinstance(within, list):
-        within = {str(index): item for index, item in enumerate(within)}
+        # Only the requested item: an embedding's cell is read once for each of its hundreds of values.
+        index = inner.partition(".")[0]
+        is_valid = index.isdecimal() and int(index) < len(within)
+        within = {index: within[int(index)]} if is_valid else None
     return get_nested(within, inner) if isinstance(within, Mapping) else None
 
 

@@ -119,23 +119,30 @@ def test_updates_are_clipped_relative_to_the_parent() -> None:
 @pytest.mark.parametrize("name", ["weighted_mean", "norm_clipped_mean", "multi_krum", "geometric_median"])
 def test_weights_are_applied_and_all_zero_weights_mean_equal(name: str) -> None:
     changes = {"max_norm_millionths": 10**9} if name == "norm_clipped_mean" else {}
-    values = [[0.0], [1.0]]
+    values = [[1.0], [2.0]]
     if name == "multi_krum":
         changes = {"byzantine": 0}
-    assert run_rule(name, values, by_weight=[0, 5], **changes)[0] == 1
-    assert run_rule(name, values, by_weight=[0, 0], **changes)[0] == 0.5
-    assert run_rule(name, values, by_weight=[2**29 - 1, 0], **changes)[0] == 0
+    assert run_rule(name, values, by_weight=[0, 5], **changes)[0] == 2
+    assert run_rule(name, values, by_weight=[0, 0], **changes)[0] == 1.5
+    assert run_rule(name, values, by_weight=[2**29 - 1, 0], **changes)[0] == 1
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float16"])
+def test_a_network_does_not_dilute_values_that_it_left_unchanged(dtype: str) -> None:
+    values = [[2, 1, 1, 1], [4, 4, 1, 1], [7, 7, 7, 1]]
+    result = run_rule("weighted_mean", values, dtype, by_weight=[1, 1, 2], parent=[1, 1, 1, 1])
+    assert result.tolist() == [5, 6, 7, 1]
 
 
 def test_duplicates_get_their_lowest_weight() -> None:
-    tensors: list[Tensors] = [{"w": np.array([x], dtype=np.float32)} for x in (0.0, 8.0)]
+    tensors: list[Tensors] = [{"w": np.array([x], dtype=np.float32)} for x in (0.0, 8.0, 1.0)]
     contributions = [
         Contribution("0x03", "same", tensors[1], 3),
         Contribution("0x01", "same", tensors[1], 7),
         Contribution("0x02", "other", tensors[0], 1),
     ]
     rule = RULES.validate_python({"rule": "weighted_mean"})
-    assert aggregate(rule, contributions, parent=tensors[0])["w"][0] == 6
+    assert aggregate(rule, contributions, parent=tensors[2])["w"][0] == 6
 
 
 @pytest.mark.parametrize("weight", [-1, 2**29])
