@@ -1,6 +1,6 @@
 """The kind `image-classification`: a small convolutional network, or a pretrained model such as ResNet.
 
-Shapes: C channels, H height, W width.
+Shapes: B images, C channels, H height, W width.
 """
 
 import base64
@@ -51,6 +51,19 @@ class ImageOptions(SpecModel):
     channels: Literal[1, 3]
 
 
+class _AddStandardizedChannels(nn.Module):
+    """Doubles the channels: each image's own z-scores, and its centered pixels.
+
+    Z-scores look alike across scanners with different exposure. They vary most, so training prefers them.
+    The pixels remain for tasks in which the brightness itself matters.
+    """
+
+    def forward(self, pixels_BCHW: Tensor) -> Tensor:
+        centered_BCHW = pixels_BCHW - pixels_BCHW.mean(dim=(1, 2, 3), keepdim=True)
+        variance_B111 = centered_BCHW.square().mean(dim=(1, 2, 3), keepdim=True)
+        return torch.cat([centered_BCHW / (variance_B111 + 1e-5).sqrt(), pixels_BCHW - 0.5], dim=1)
+
+
 class ImageClassification(Classifier[ImageOptions]):
     """Predicts one label for an image."""
 
@@ -98,8 +111,8 @@ class ImageClassification(Classifier[ImageOptions]):
         """Return the base model with a new head, or else three convolutional blocks and a linear layer."""
         if self.model_folder is not None:
             return load_encoder(self.model_folder, _AUTO_CLASS, self.labels)
-        model = nn.Sequential()
-        for before, after in pairwise((self.options.channels, 16, 32, 64)):
+        model = nn.Sequential(_AddStandardizedChannels())
+        for before, after in pairwise((2 * self.options.channels, 16, 32, 64)):
             # Batch statistics differ between hospitals, and average badly (arXiv:1910.00189).
             model.extend([nn.Conv2d(before, after, 3, padding=1), nn.GroupNorm(4, after), nn.ReLU()])
             model.append(nn.MaxPool2d(2, ceil_mode=True))

@@ -124,6 +124,8 @@ def adapter(seed: int) -> Tensors:
         for factor, shape in (("A", (3, inputs)), ("B", (5, 3))):
             tensors[f"{module}.lora_{factor}.weight"] = random.normal(0, 0.005 * 2**seed, shape).astype(dtype)
         tensors[f"{module}.lora_A.weight"][1] *= seed > 0
+        # Values that no proposal changes, and values that only some do.
+        tensors[f"{module}.lora_A.weight"][0, : 2 + 2 * (seed < 3)] = 0.25
     return tensors
 
 
