@@ -17,7 +17,7 @@ from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.models.model_size import count_parameters, select_preset
+from tier_local.models.model_size import count_parameters, recommend_learning_rate
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.tasks import drafting
 from tier_local.tasks.check import CheckResult, record_text
@@ -160,9 +160,7 @@ def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
     adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
     # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
     # A draft's lower rate for free text would learn nothing in so few steps.
-    rate = select_preset(count_parameters(model)).learning_rate * math.sqrt(
-        workload.batch_size / MAX_BATCH_SIZE
-    )
+    rate = recommend_learning_rate(model) * math.sqrt(workload.batch_size / MAX_BATCH_SIZE)
     return task.update(
         name="trial",
         rounds=None,

@@ -1,6 +1,7 @@
 """The sentiment example with LoRA: three networks with skewed labels, tested on the same headlines."""
 
 import importlib
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,25 +16,23 @@ from tests.bench._tasks import add_model
 from tier_local.evaluation.results import CENTRAL, FEDERATED
 
 _EXAMPLE = importlib.import_module("examples.financial-sentiment.run")
+_ROW = "skew.sentiment_lora_accuracy"
 
 
 def run() -> Iterator[Row]:
-    """Yield the shared model's mean accuracy, and that of the best network alone and of central training."""
-    evaluations = list(map(_evaluate, SEEDS))
+    """Yield the shared model's mean accuracy, and the first seed's baselines, which triple a run's time."""
+    evaluations = [_evaluate(seed, baselines=seed == SEEDS[0]) for seed in SEEDS]
     by_seed = [{name: own["accuracy"].value for name, own in each.models.items()} for each in evaluations]
-    for models in by_seed:
-        models["best_alone"] = max(value for name, value in models.items() if name.endswith(" alone"))
-    relaxed = format_relaxed_rules(rule for each in evaluations for rule in each.relaxed_rules)
-    for model in (FEDERATED, "best_alone", CENTRAL):
-        values = [each[model] for each in by_seed]
-        how = ", ".join(f"seed {seed}: {value:.3f}" for seed, value in zip(SEEDS, values, strict=True))
-        if model == FEDERATED:
-            yield Row.at_least("skew.sentiment_lora_accuracy", fmean(values), "", 0.74, how + relaxed)
-        else:
-            yield Row.without_target(f"skew.sentiment_lora_accuracy.{model}", fmean(values), "", how)
+    values, first = [each[FEDERATED] for each in by_seed], by_seed[0]
+    how = ", ".join(f"seed {seed}: {value:.3f}" for seed, value in zip(SEEDS, values, strict=True))
+    how += format_relaxed_rules(rule for each in evaluations for rule in each.relaxed_rules)
+    yield Row.at_least(_ROW, fmean(values), "", 0.74, how)
+    best_alone = max(value for name, value in first.items() if name.endswith(" alone"))
+    yield Row.without_target(f"{_ROW}.best_alone", best_alone, "", f"seed {SEEDS[0]}")
+    yield Row.without_target(f"{_ROW}.central", first[CENTRAL], "", f"seed {SEEDS[0]}")
 
 
-def _evaluate(seed: int) -> collegium.Evaluation:
+def _evaluate(seed: int, *, baselines: bool) -> collegium.Evaluation:
     rows = read_rows("financial_sentiment", list(map(_EXAMPLE.generate_headline, range(90))))
     train, test = _EXAMPLE.split_headlines(list(map(_EXAMPLE.parse_headline, rows)))
     task = collegium.Task.load(_EXAMPLE.HERE / "lora.toml", add_model() if TINY else Path("var/models"))
@@ -46,8 +45,10 @@ def _evaluate(seed: int) -> collegium.Evaluation:
             networks=_EXAMPLE.NETWORKS,
             alpha=_EXAMPLE.ALPHA,
             seed=seed,
-            baselines=True,
+            baselines=baselines,
             policy={"min_group_records": 1} if TINY else None,
             out=Path(folder, "run"),
         )
-        return trained.evaluate(test)
+        evaluation = trained.evaluate(test)
+    sys.stderr.write(f"seed {seed}:\n{evaluation}\n")
+    return evaluation

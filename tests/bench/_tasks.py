@@ -33,7 +33,7 @@ from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.kind import CausalLm
 from tier_local.kinds.language.model import CausalLmModel
 from tier_local.models import model_cache
-from tier_local.models.model_size import count_parameters, select_preset
+from tier_local.models.model_size import recommend_learning_rate
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.report import ADAPTER_FILE
 from tier_local.tasks.check import check_data, record_text
@@ -189,7 +189,7 @@ def build_default_task(seed: int) -> Task:
         "model": str(spec.base_model.source),
         "hospital_size": records,
         "data": spec.data.model_dump(exclude_unset=True),
-        "training": {"learning_rate": select_preset(count_parameters(task.model)).learning_rate},
+        "training": {"learning_rate": recommend_learning_rate(task.model)},
     }
     draft = Draft.parse(settings).expand()
     task = task.with_spec(**{name: draft[name] for name in ("training", "aggregation", "compression")})

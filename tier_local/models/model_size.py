@@ -23,12 +23,14 @@ class SizePreset:
 
 
 _PRESETS = (
-    # 2e-3 works for the demo's 135M model; 1e-4 to 2e-4 is common from 7B upwards.
-    SizePreset(5e8, 2e-3, "float32", gradient_checkpointing=False),
+    # 1e-4 to 2e-4 is common from 7B upwards.
+    SizePreset(5e8, 5e-4, "float32", gradient_checkpointing=False),
     SizePreset(4e9, 5e-4, "bfloat16", gradient_checkpointing=True),
     SizePreset(3e10, 2e-4, "bfloat16", gradient_checkpointing=True),
     SizePreset(float("inf"), 1e-4, "bfloat16", gradient_checkpointing=True),
 )
+_SMALL_LLAMA_RATE = 2e-3
+"""Measured with SmolLM2-135M. It does not carry over to other architectures: Pythia-70M is unstable at it."""
 _NF4_BYTES = 0.52
 """Per weight, including the scales."""
 
@@ -36,6 +38,13 @@ _NF4_BYTES = 0.52
 def select_preset(parameters: int) -> SizePreset:
     """Return the default training settings for a model with this many parameters."""
     return next(preset for preset in _PRESETS if parameters <= preset.parameters)
+
+
+def recommend_learning_rate(folder: Path) -> float:
+    """Return LoRA's default learning rate for the causal language model in `folder`."""
+    preset = select_preset(count_parameters(folder))
+    is_small_llama = preset is _PRESETS[0] and load_config(folder).model_type == "llama"
+    return _SMALL_LLAMA_RATE if is_small_llama else preset.learning_rate
 
 
 def find_last_linear_layer(folder: Path) -> tuple[int, str, int]:

@@ -32,6 +32,7 @@ from tier_local.models.model_size import (
     count_parameters,
     find_last_linear_layer,
     get_context_length,
+    recommend_learning_rate,
     select_preset,
 )
 from tier_local.models.tokenizer import load_tokenizer
@@ -113,7 +114,7 @@ def suggest_settings(request: DraftRequest) -> Settings:
         "columns": request.columns,
         "base_model": {"precision": preset.precision},
         "training": {
-            "learning_rate": _FROZEN_A_RATE if request.freeze_a else preset.learning_rate,
+            "learning_rate": _FROZEN_A_RATE if request.freeze_a else recommend_learning_rate(model),
             "gradient_checkpointing": preset.gradient_checkpointing,
         },
     }

@@ -17,7 +17,7 @@ from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.sizing import estimate_step_cost
-from tier_local.models.model_size import count_parameters, select_preset
+from tier_local.models.model_size import count_parameters, recommend_learning_rate, select_preset
 from tier_local.tasks.task import Task
 
 SYSTEM = 'Be "brief".\nAnd right.'
@@ -149,8 +149,15 @@ def test_mask_buffer_does_not_count_towards_model_size(tmp_path: Path) -> None:
 
 
 def test_larger_models_get_lower_learning_rates() -> None:
-    rates = [select_preset(int(parameters)).learning_rate for parameters in (1e8, 1e9, 8e9, 7e10)]
+    rates = [select_preset(int(parameters)).learning_rate for parameters in (1e9, 8e9, 7e10)]
     assert rates == sorted(set(rates), reverse=True)
+
+
+def test_only_a_small_llama_gets_a_higher_learning_rate(tmp_path: Path) -> None:
+    random_llama.write(tmp_path)
+    for_llama, config = recommend_learning_rate(tmp_path), tmp_path / "config.json"
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"model_type": "gpt_neox"}))
+    assert for_llama > recommend_learning_rate(tmp_path) == select_preset(10**9).learning_rate
 
 
 def test_long_records_get_a_micro_batch_size_of_one(tmp_path: Path) -> None:
