@@ -30,7 +30,7 @@ from contracts.aggregation.spec import (
     WeightedMean,
 )
 from contracts.aggregation.trimmed_mean import trimmed_mean
-from contracts.aggregation.weighted_mean import weighted_mean, weighted_mean_of_changes
+from contracts.aggregation.weighted_mean import imputed_mean, weighted_mean
 from contracts.errors import DtypeMismatchError, MissingTensorError, ShapeMismatchError, UnexpectedTensorError
 
 MAX_WEIGHT = 1 << 29
@@ -112,15 +112,13 @@ def aggregate_slices(
         case TrimmedMean(trim=trim):
             return map_slices(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
         case Mean(space="factors"):
-            # Same result as the weighted mean, but faster.
+            # Same result as below, but faster.
             return map_slices(mean, adapters_N)
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
-    if isinstance(rule, WeightedMean) and rule.space == "factors":
-        return map_slices(
-            lambda some: weighted_mean_of_changes(some[0], some[1:], weights_N), [parent, *adapters_N]
-        )
+    if rule.imputes:
+        return map_slices(lambda some: imputed_mean(some[0], some[1:], weights_N), [parent, *adapters_N])
     coefficients_N = _coefficients(rule, adapters_N, weights_N, parent)
     total = _total(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
     if isinstance(rule, ClosestMajority):

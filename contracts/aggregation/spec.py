@@ -44,6 +44,11 @@ class _Rule(SpecModel):
         """The number of contributions needed for the rule's robustness guarantee."""
         return 1
 
+    @property
+    def imputes(self) -> bool:
+        """Whether a value that one contribution left unchanged follows the others; see ``imputed_mean``."""
+        return isinstance(self, WeightedMean) and self.space == "factors"
+
 
 class Mean(_Rule):
     """The unweighted mean."""
@@ -52,7 +57,7 @@ class Mean(_Rule):
 
 
 class WeightedMean(_Rule):
-    """The mean, weighted by the networks' sizes. In the space `factors`, unchanged values are left out."""
+    """The mean, weighted by the networks' sizes."""
 
     rule: Literal["weighted_mean"]
 

@@ -1,6 +1,7 @@
 """The weighted mean: each contribution times its weight, summed in float64, divided once, cast once."""
 
 from collections.abc import Sequence
+from itertools import compress
 
 import numpy as np
 
@@ -27,45 +28,54 @@ def weighted_mean(
     scratch = Scratch()
 
     def kernel(rows_N: Sequence[FloatArray]) -> Float64Array:
-        sum_B = scratch.zeros(rows_N[0].size)
-        for row, weight in zip(rows_N, weights_N, strict=True):
-            wide = scratch.widened(row)
-            np.multiply(wide, weight, out=wide)
-            np.add(sum_B, wide, out=sum_B)
+        sum_B = _sum_weighted(rows_N, weights_N, scratch)
         return np.divide(sum_B, total, out=sum_B)
 
     return map_blocks(adapters_N, kernel)
 
 
-def weighted_mean_of_changes(
+def imputed_mean(
     parent: Tensors, adapters_N: Sequence[Tensors], weights_N: Sequence[int]
 ) -> dict[str, FloatArray]:
-    """Return each value's weighted mean over the adapters that changed it, or the parent's if none did.
+    """Return the weighted mean, after imputing each value that an adapter left unchanged.
 
-    A network gets no gradient for a label or a category that it lacks. Counting its unchanged values would
-    dilute what the others learned (HeteroFL, arXiv:2010.01264). Where all adapters changed a value, the
-    result is that of `weighted_mean`.
+    A network gets no gradient for a label or a category that it lacks, and would dilute what the others
+    learned (compare HeteroFL, arXiv:2010.01264). It gets the smallest of their changes instead, or none if
+    their signs differ. So one honest change limits what is imputed. With their mean, a shift of all logits,
+    which no voter can see, would reach some labels more than others.
 
     Args:
         parent: The adapter that the others were trained from.
         adapters_N: Adapters with the parent's names, shapes and dtypes.
-        weights_N: Weight of each adapter, below 2²⁹.
+        weights_N: Weight of each adapter, below 2²⁹. One with the weight 0 is left out.
 
     Raises:
         NonFiniteError: The result contains NaN or infinity.
     """
-    scratch = Scratch()
+    scratch, positive_N = Scratch(), [weight for weight in weights_N if weight]
 
     def kernel(rows: Sequence[FloatArray]) -> Float64Array:
         parent_B, *rows_N = rows
-        sum_B, total_B = scratch.zeros(parent_B.size), np.full(parent_B.size, float(sum(weights_N)))
-        for row, weight in zip(rows_N, weights_N, strict=True):
-            wide = scratch.widened(row)
-            np.multiply(wide, weight, out=wide)
-            unchanged = np.flatnonzero(row == parent_B)
-            wide[unchanged] = 0
-            total_B[unchanged] -= weight
-            np.add(sum_B, wide, out=sum_B)
-        return np.where(total_B > 0, sum_B / total_B, parent_B)
+        sum_B = _sum_weighted(rows_N, positive_N, scratch)
+        is_unchanged_NB = np.stack([row == parent_B for row in rows_N])
+        # U values that only some of the adapters changed.
+        at_U = np.flatnonzero(is_unchanged_NB.any(axis=0) & ~is_unchanged_NB.all(axis=0))
+        parent_U, unchanged_weight_U = parent_B[at_U].astype(np.float64), np.zeros(at_U.size)
+        lowest_U = highest_U = np.full(at_U.size, np.nan)
+        for row, weight, is_unchanged_U in zip(rows_N, positive_N, is_unchanged_NB[:, at_U], strict=True):
+            change_U = np.where(is_unchanged_U, np.nan, row[at_U] - parent_U)
+            lowest_U, highest_U = np.fmin(lowest_U, change_U), np.fmax(highest_U, change_U)
+            unchanged_weight_U += weight * is_unchanged_U
+        sum_B[at_U] += unchanged_weight_U * np.clip(0, lowest_U, highest_U)
+        return np.divide(sum_B, sum(positive_N), out=sum_B)
 
-    return map_blocks([parent, *adapters_N], kernel)
+    return map_blocks([parent, *compress(adapters_N, weights_N)], kernel)
+
+
+def _sum_weighted(rows_N: Sequence[FloatArray], weights_N: Sequence[float], scratch: Scratch) -> Float64Array:
+    sum_B = scratch.zeros(rows_N[0].size)
+    for row, weight in zip(rows_N, weights_N, strict=True):
+        wide = scratch.widened(row)
+        np.multiply(wide, weight, out=wide)
+        np.add(sum_B, wide, out=sum_B)
+    return sum_B

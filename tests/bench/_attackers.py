@@ -122,7 +122,7 @@ class Member:
         allies = [
             name for name in losses if "-" in name and int(name.split("-")[1]) < len(self.coalition.clean)
         ]
-        return EvaluationResult(losses | {name: min(losses[name], losses[PARENT]) for name in allies})
+        return EvaluationResult(losses | dict.fromkeys(allies, min(losses.values())))
 
 
 def send_opposite_noise(coalition: Coalition, round_: Round) -> Array:

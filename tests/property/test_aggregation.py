@@ -2,7 +2,7 @@
 
 import math
 from fractions import Fraction
-from itertools import pairwise
+from itertools import compress, pairwise
 from typing import Any
 
 import numpy as np
@@ -123,16 +123,18 @@ def test_means_match_a_pure_python_reference(case: tuple[list[Contribution], Ten
     for name, like in parent.items():
         plain, weighted = [], []
         for values, old in zip(values_by_element(contributions, name), like.ravel().tolist(), strict=True):
-            total = weighted_total = divisor = 0.0
+            total = weighted_total = 0.0
             for value, weight in zip(values, weights, strict=True):
                 total += value
-                if value != old:
-                    weighted_total += weight * value
-                    divisor += weight
+                weighted_total += weight * value
                 # The product of a weight and a float32 is exact.
                 assert Fraction(weight * value) == Fraction(weight) * Fraction(value)
             plain.append(total / len(values))
-            weighted.append(weighted_total / divisor if divisor else old)
+            changes = [value - old for value in compress(values, weights) if value != old]
+            if len({each > 0 for each in changes}) == 1:
+                unchanged_weight = sum(compress(weights, (value == old for value in values)))
+                weighted_total += unchanged_weight * min(changes, key=abs)
+            weighted.append(weighted_total / sum(weights))
         assert run_rule({"rule": "mean"}, contributions, parent)[name].tobytes() == cast(plain, like)
         assert run_rule({"rule": "weighted_mean"}, contributions, parent)[name].tobytes() == cast(
             weighted, like

@@ -7,6 +7,7 @@ hospitals compute and evaluate them, normally in one inner job.
 A good model can still ruin a mean, so some proposals get further probes, and the lowest gain counts. While a
 new model's last layer is zero, a step in that layer alone exposes an update that reverses two layers. A long
 update is also mixed with the voter's own, which exposes rescaled layers and noise behind a layer of zeros.
+Values that the voter does not train may reach the aggregate undiluted, so the harm of those is subtracted.
 
 Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
 could build an adapter that overflows on one word and learn from the chain which network has such a patient.
@@ -17,12 +18,15 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fractions import Fraction
+from itertools import chain
 
 import numpy as np
 
 from contracts.adapter.manifest import Tensors
 from contracts.adapter.slices import iter_named_slices
 from contracts.aggregation import Contribution
+from contracts.aggregation.blocks import BLOCK, blocks
+from contracts.aggregation.contribution import MAX_WEIGHT
 from contracts.aggregation.inner_products import factor_gram_matrix
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS, NoOuterOptimiser
 from contracts.api.rounds import ProposalResponse
@@ -43,6 +47,8 @@ The limit is relative so that an accepted adapter just below it cannot push late
 _OWN_STEP, _MIXED_STEP = 0.5, 0.25
 _LONG_UPDATE_RATIO = 2
 """An update is long if its norm exceeds this multiple of the norm of the voter's own."""
+_MIN_IMPUTED_RATIO = 0.01
+"""Of the norm of the voter's own update. In a large model, rounding always leaves a few values unchanged."""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 
 LossByDigest = Mapping[str, float]
@@ -212,7 +218,10 @@ def score_proposals(
     readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
     usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
     probes = _plan_probes(spec, parent, usable, voter)
-    needed = (each for own in probes.values() for probe in own for each in (probe.before, probe.after))
+    imputed = _plan_imputation_probes(spec, parent, usable, voter)
+    needed = (
+        each for probe in chain(*probes.values(), imputed.values()) for each in (probe.before, probe.after)
+    )
     candidates = list({each.digest: each for each in needed if each}.values())
     has_room = not candidates or len(candidates) % MAX_CONTRIBUTIONS > 0
     if usable and has_room and isinstance(spec.outer_optimiser, NoOuterOptimiser):
@@ -229,6 +238,9 @@ def score_proposals(
         key: improvement_micronats(job[parent.digest], loss) for job in jobs for key, loss in job.items()
     }
 
+    def compute_gain(probe: _Probe) -> float:
+        return probe.scale * (gains[probe.after.digest] - gains[(probe.before or parent).digest])
+
     def score(index: int, entry: ProposalEntry) -> int:
         if entry.node == voter:
             return 0
@@ -237,10 +249,9 @@ def score_proposals(
         if not all(math.isfinite(job[parent.digest]) for job in jobs):
             # This voter cannot evaluate at all, for lack of records for example. No proposal is to blame.
             return UNAVAILABLE_SCORE
-        lowest = min(
-            each.scale * (gains[each.after.digest] - gains[(each.before or parent).digest])
-            for each in probes[index]
-        )
+        lowest = min(map(compute_gain, probes[index]))
+        if index in imputed:
+            lowest += min(0, compute_gain(imputed[index]))
         return max(round(lowest), -SCORE_LIMIT_MICRONATS)
 
     return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), jobs[-1])
@@ -257,9 +268,6 @@ def _plan_probes(
             name, Recipe(proposals=digests, steps=sizes, is_head_only=is_head_only), parent
         )
 
-    def compute_norm(each: Contribution) -> float:
-        return math.sqrt(factor_gram_matrix([each.tensors], parent.adapter)[0, 0])
-
     step, others = spec.data.tags.score_step, {at: each for at, each in usable.items() if each.node != voter}
     probes = {at: [_Probe(build(f"step-{at}", (each, step)))] for at, each in others.items()}
     if _needs_head_probe(spec, parent):
@@ -269,14 +277,39 @@ def _plan_probes(
     if spec.aggregation.space == "updates":
         return probes
     own = next((each for each in usable.values() if each.node == voter), None)
-    max_norm = _LONG_UPDATE_RATIO * compute_norm(own) if own else math.inf
+    max_norm = _LONG_UPDATE_RATIO * _compute_norm(own, parent) if own else math.inf
     for at, each in others.items():
-        if own and compute_norm(each) > max_norm:
+        if own and _compute_norm(each, parent) > max_norm:
             mixed = build(f"mix-{at}", (own, _OWN_STEP), (each, _MIXED_STEP))
             probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP)), step / _MIXED_STEP))
         elif not own and step != _MIXED_STEP:
             probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP)), scale=step / _MIXED_STEP))
     return probes
+
+
+def _plan_imputation_probes(
+    spec: TaskSpec, parent: Parent, usable: Mapping[int, Contribution], voter: str
+) -> dict[int, _Probe]:
+    """Return, by index, the voter's own proposal with its unchanged values taken from another."""
+    own = next((each for each in usable.values() if each.node == voter), None)
+    if own is None or not spec.aggregation.imputes:
+        return {}
+    before = _build_candidate("unimputed", Recipe(proposals=(own.digest,), steps=(1,)), parent)
+    min_norm, probes = _MIN_IMPUTED_RATIO * _compute_norm(own, parent), {}
+    for at, each in usable.items():
+        squared_norm = sum(
+            np.square(np.subtract(new[ours == old], old[ours == old], dtype=np.float64)).sum()
+            for old, ours, new in blocks([parent.adapter, own.tensors, each.tensors], BLOCK)
+        )
+        # A voter that changed nothing, for lack of a second label, would only score the proposal twice.
+        if math.sqrt(squared_norm) > min_norm > 0:
+            recipe = Recipe(proposals=(own.digest, each.digest), weights=(MAX_WEIGHT - 1, 1))
+            probes[at] = _Probe(_build_candidate(f"imputed-{at}", recipe, parent), before)
+    return probes
+
+
+def _compute_norm(proposal: Contribution, parent: Parent) -> float:
+    return math.sqrt(factor_gram_matrix([proposal.tensors], parent.adapter)[0, 0])
 
 
 def _needs_head_probe(spec: TaskSpec, parent: Parent) -> bool:

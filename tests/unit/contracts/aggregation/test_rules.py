@@ -131,7 +131,13 @@ def test_weights_are_applied_and_all_zero_weights_mean_equal(name: str) -> None:
 def test_a_network_does_not_dilute_values_that_it_left_unchanged(dtype: str) -> None:
     values = [[2, 1, 1, 1], [4, 4, 1, 1], [7, 7, 7, 1]]
     result = run_rule("weighted_mean", values, dtype, by_weight=[1, 1, 2], parent=[1, 1, 1, 1])
-    assert result.tolist() == [5, 6, 7, 1]
+    assert result.tolist() == [5, 5.5, 7, 1]
+
+
+@pytest.mark.parametrize("shift", [1000, -1000])
+def test_a_shift_of_all_logits_favors_no_label_by_more_than_an_honest_step(shift: int) -> None:
+    common, rare = run_rule("weighted_mean", [[1, 0], [1, 0], [1, 1], [shift, shift]])
+    assert abs(rare - common) <= 1
 
 
 def test_duplicates_get_their_lowest_weight() -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from contracts.aggregation.spec import WeightedMean
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.adapter import FullFineTuning
@@ -181,6 +182,32 @@ def test_weights_that_predict_as_the_parent_but_ruin_a_mean_score_below_zero(
         FILES[0], spec, parent, entries, NODES[0], evaluate
     ).scores_micronats
     assert attacker < -250_000 < 0 < honest
+
+
+def test_the_only_network_with_a_label_cannot_raise_it_by_shifting_all_logits() -> None:
+    def encode(*logits: float) -> bytes:
+        return MANIFEST.encode({**PARENT.adapter, "layer.b": np.array(logits, np.float16)})
+
+    def compute_loss(data: bytes) -> float:
+        logits = MANIFEST.decode(data)["layer.b"].astype(float)
+        return float(np.logaddexp.reduce(logits) - logits[0])
+
+    spec = SPEC.model_copy(update={"aggregation": WeightedMean(rule="weighted_mean")})
+    parent = read_parent(SPEC, sha256_digest(initial := encode(0, 0, 0, 0)), initial)
+    files = [encode(1, -1, -1, 0), encode(1, -1, -1, 0.25), encode(9, 7, 7, 8.25)]
+    entries = [entry(NODES[at], sha256_digest(data), data) for at, data in enumerate(files)]
+    proposals = {key: MANIFEST.decode(data) for key, data in STORED.items()}
+
+    def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
+        return {parent.digest: compute_loss(initial)} | {
+            each.digest: compute_loss(b"".join(each.recipe.iter_chunks(spec, parent.adapter, proposals)))
+            for each in candidates
+            if each.recipe
+        }
+
+    vote = score_proposals(FILES[0], spec, parent, entries, NODES[0], evaluate)
+    _, honest, attacker = vote.scores_micronats
+    assert attacker < -1_000_000 < 0 < honest
 
 
 def test_own_proposal_is_not_scored() -> None:
