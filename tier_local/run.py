@@ -89,6 +89,8 @@ class RoundSummary(BaseModel):
     def __str__(self) -> str:
         accepted = list(self.proposals.values()).count("accepted")
         text = f"round {self.round}: {self.outcome}, {accepted} of {len(self.proposals)} proposals accepted"
+        if self.outcome == "rejected" and accepted == len(self.proposals):
+            return f"{text}, but too many voters found their aggregate worse than the last model"
         if self.losses_before_nats and self.losses_after_nats:
             before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
             text += f", validation loss {before:.3f} -> {after:.3f} nats"

@@ -9,9 +9,8 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
-from contracts.task.tags import get_tags
+from contracts.task.tags import Tags, get_tags
 
 Settings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -62,7 +61,7 @@ def merge_settings(base: Settings, changes: Settings) -> dict[str, Any]:
 
 def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
     """Return the settings that suit a draft's own choices, and hospitals with this many records."""
-    is_language = get_setting(given, "data.kind") in LANGUAGE_KINDS
+    is_language = _get_tags(given).generates_text
     method = "lora" if is_language else "full"
     settings: dict[str, Any] = {
         "adapter": {"method": method},
@@ -102,7 +101,7 @@ def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> f
 def limit_learning_rate(given: Settings, rate: float) -> float:
     """Lower a learning rate if LoRA would learn free text with it, without differential privacy."""
     memorizes = (
-        get_tags(str(get_setting(given, "data.kind"))).learns_free_text
+        _get_tags(given).learns_free_text
         and get_setting(given, "adapter.method", "lora") in _LORA_METHODS
         and not given.get("privacy")
     )
@@ -121,7 +120,7 @@ def can_average_updates(given: Settings) -> bool:
     """Return whether a task can aggregate LoRA's weight updates instead of its factors (ADR 0043)."""
     features = {
         Feature.UPDATE_SPACE: True,
-        Feature.OTHER_MODEL: get_setting(given, "data.kind") not in LANGUAGE_KINDS,
+        Feature.OTHER_MODEL: not _get_tags(given).generates_text,
         Feature.NO_LORA_PRODUCT: get_setting(given, "adapter.method") not in ("lora", "rslora"),
         Feature.FREEZE_A: bool(get_setting(given, "adapter.freeze_a")),
         Feature.TRAINED_TOKENS: bool(get_setting(given, "adapter.trainable_token_indices")),
@@ -134,7 +133,7 @@ def can_average_updates(given: Settings) -> bool:
 def _recommend_for_language_model(given: Settings, records: int) -> Settings:
     # With little data, smaller batches leave room for more inner rounds, which lower the loss. Below 10, an
     # update would mix so few examples that hospitals are warned about the task.
-    batch_size, kind = _clip(records // 100, 10, 16), given["data"]["kind"]
+    batch_size, tags = _clip(records // 100, 10, 16), _get_tags(given)
     examples = _get_number(given, "training.epochs", 1) * records
     steps = math.ceil(examples / _get_number(given, "training.batch_size", batch_size))
     is_lora = get_setting(given, "adapter.method") in _LORA_METHODS
@@ -142,8 +141,8 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
         "base_model": {"precision": "float32"},
         "adapter": {"target_modules": "all_linear", "layers_to_transform": "all"} if is_lora else {},
         "data": {
-            "template": None if kind == "text" else "model",
-            "too_long": "skip" if kind == "choices" else "cut",
+            "template": "model" if tags.has_prompts else None,
+            "too_long": "cut" if tags.learns_free_text else "skip",
             "stratum_weights": "equal",
             "min_stratum_records": 2,
             # Every seat evaluates every proposal. With 16 seats, this costs about a third of an epoch.
@@ -189,7 +188,7 @@ def _recommend_tolerance(given: Settings, records: int) -> float:
         # With a rare outcome, even a useless model has a low loss.
         total = sum(shares := [_get_number({"share": each}, "share", 1e-9) for each in mix.values()])
         nats = min(nats, sum(each / total * math.log(total / each) for each in shares) / 4)
-    step = get_tags(str(get_setting(given, "data.kind"))).score_step
+    step = _get_tags(given).score_step
     return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
 
 
@@ -213,6 +212,10 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
         # One bit per value would be spent mostly on the noise.
         "compression": None,
     }
+
+
+def _get_tags(given: Settings) -> Tags:
+    return get_tags(str(get_setting(given, "data.kind")))
 
 
 def _get_number(given: Settings, path: str, default: float) -> float:

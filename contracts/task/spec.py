@@ -32,7 +32,7 @@ from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
 from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
-from contracts.task.data import ChoicesData, Data, ModuleData, get_strata, is_builtin_kind
+from contracts.task.data import Data, get_strata, is_builtin_kind
 from contracts.task.example import ExampleRecord
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, Training
@@ -78,7 +78,7 @@ class TaskSpec(SpecModel):
         cls, example: ExampleRecord | None, info: ValidationInfo
     ) -> ExampleRecord | None:
         data = info.data.get("data")
-        if example is not None and isinstance(data, ChoicesData) and example.completion not in data.labels:
+        if example is not None and data and data.labels and example.completion not in data.labels:
             raise ValueError("the example's completion must be one of the labels")
         return example
 
@@ -125,8 +125,8 @@ class TaskSpec(SpecModel):
         """Whether the task uses each of the settings that exclude others."""
         data, adapter, training, model = self.data, self.adapter, self.training, self.base_model
         return {
-            Feature.LANGUAGE_MODEL: not isinstance(data, ModuleData),
-            Feature.OTHER_MODEL: isinstance(data, ModuleData),
+            Feature.LANGUAGE_MODEL: data.tags.generates_text,
+            Feature.OTHER_MODEL: not data.tags.generates_text,
             Feature.NO_BASE_MODEL: isinstance(model.source, NoSource),
             Feature.LOW_PRECISION: model.precision != "float32",
             Feature.NF4: model.precision == "nf4",

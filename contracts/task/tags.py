@@ -29,6 +29,11 @@ class Tags:
     peft_task_type: str | None = None
     score_step: float = 0.25
 
+    @property
+    def has_prompts(self) -> bool:
+        """Whether its records are prompts with completions, to which a chat template can apply."""
+        return self.record_format in ("conversation", "labelled-text")
+
 
 # Unlike that of a deep model, its honest update rarely overshoots on the records of other networks.
 _SMALL_MLP = Tags(score_step=1.0)

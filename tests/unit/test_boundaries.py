@@ -11,7 +11,8 @@ from contracts.task.tags import BUILTIN_TAGS
 from tests.support.paths import REPOSITORY
 
 PACKAGES = ("contracts", "collegium", "tier_local", "tier_global", "orchestrator", "deploy")
-KIND_FOLDERS = ("contracts/task/", "tier_local/kinds/")
+KIND_PATHS = ("tier_local/kinds/", *(f"contracts/task/{name}.py" for name in ("data", "example", "tags")))
+"""The kinds, and the parts of them that a hub needs without PyTorch."""
 
 _CLASS = r"\b((Chat|Choices|Text|Language|Module)Data|CausalLm\w*|Module(Kind|Model)|Classifier)\b"
 _NAME = f"[\"']({'|'.join(BUILTIN_TAGS)})[\"']"
@@ -46,7 +47,7 @@ def test_only_the_kinds_test_which_kind_a_task_has() -> None:
     found = [
         each
         for each in find_matches(KIND_TEST, (*PACKAGES, "examples"), (".py", ".html"))
-        if not each.startswith(KIND_FOLDERS)
+        if not each.startswith(KIND_PATHS)
     ]
     assert not found, "use a tag, or a method of TaskKind or of the data section"
 
