@@ -7,11 +7,11 @@ envelope: `{"ok": true, "data": ...}` or `{"ok": false, "error": {"code": ..., "
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import wraps
 from html import escape
-from inspect import Parameter, Signature, isfunction, signature
+from inspect import Parameter, Signature, signature
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, get_args
 
 import typer
@@ -31,6 +31,8 @@ _NOTEBOOK_REFRESH_S = 0.1
 
 Item = TypeVar("Item", bound="BaseModel")
 Parameters = ParamSpec("Parameters")
+ErrorTranslator = Callable[[], AbstractContextManager[None]]
+"""Returns a context manager that re-raises expected errors as `CommandError`."""
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
 
@@ -182,7 +184,9 @@ def list_result(items: Iterable[Item], format_item: Callable[[Item], str], if_em
     return CommandResult(data, "\n".join(map(format_item, models)))
 
 
-def result_command(command: Callable[..., CommandResult]) -> Callable[..., None]:
+def result_command(
+    command: Callable[..., CommandResult], translate_errors: ErrorTranslator = nullcontext
+) -> Callable[..., None]:
     """Wrap a function that returns a `CommandResult` as a Typer command.
 
     The wrapper adds `--json`, prints the result, and turns expected errors into exit codes. It also injects
@@ -193,7 +197,7 @@ def result_command(command: Callable[..., CommandResult]) -> Callable[..., None]
     options: dict[str, Parameter] = {}
     for name, parameter in signature(command).parameters.items():
         match get_args(parameter.annotation):
-            case (_, factory) if isfunction(factory):
+            case (_, factory) if callable(factory):
                 factories[name] = factory
                 options |= signature(factory).parameters
             case _:
@@ -203,8 +207,9 @@ def result_command(command: Callable[..., CommandResult]) -> Callable[..., None]
     def run(**values: object) -> None:
         as_json = bool(values["as_json"])
         try:
-            dependencies = {name: _call(factory, values) for name, factory in factories.items()}
-            result = _call(command, values | dependencies)
+            with translate_errors():
+                dependencies = {name: _call(factory, values) for name, factory in factories.items()}
+                result = _call(command, values | dependencies)
         except CommandError as error:
             _fail_with(error, as_json)
         except HubError as error:
@@ -220,11 +225,15 @@ def result_command(command: Callable[..., CommandResult]) -> Callable[..., None]
 
 
 class CommandGroup(typer.Typer):
-    """A Typer app whose commands can return a `CommandResult`."""
+    """A Typer app whose commands can return a `CommandResult`. Those run inside `translate_errors`."""
+
+    def __init__(self, translate_errors: ErrorTranslator = nullcontext, **options: Any) -> None:
+        super().__init__(**options)
+        self._translate_errors = translate_errors
 
     def result_command(self, name: str) -> Callable[[Callable[..., CommandResult]], object]:
         """Return a decorator that wraps a function with `result_command` and registers it as `name`."""
-        return lambda command: self.command(name)(result_command(command))
+        return lambda command: self.command(name)(result_command(command, self._translate_errors))
 
 
 def exit_on_error(command: Callable[Parameters, None]) -> Callable[Parameters, None]:

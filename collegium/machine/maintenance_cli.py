@@ -35,13 +35,12 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         machine: The kind of machine.
         module: The name of its maintenance module, which is imported only when a command runs.
     """
-    app = CommandGroup()
+    app = CommandGroup(translate_errors)
 
     def load() -> _Maintenance:
         return import_module(module)
 
     @app.result_command("backup")
-    @translate_errors()
     def backup(
         out: Annotated[Path, typer.Option(help="The ZIP file to create.")], config: ConfigOption = None
     ) -> CommandResult:
@@ -60,7 +59,6 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         return CommandResult({"file": str(out), "notices": notices}, "\n".join(lines))
 
     @app.result_command("restore")
-    @translate_errors()
     def restore(
         file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
         folder: Annotated[
@@ -80,7 +78,6 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         return CommandResult({"folder": str(home), "notices": notices}, "\n".join(notices))
 
     @app.result_command("upgrade")
-    @translate_errors()
     def upgrade(config: ConfigOption = None) -> CommandResult:
         """After installing a new version: check the settings, and regenerate the service files."""
         import collegium

@@ -22,10 +22,11 @@ ConfigOption = Annotated[
 
 def build_token_app(machine: "Machine") -> typer.Typer:
     """Build the ``token`` commands of a node or a hospital."""
-    app = CommandGroup(help=f"Manage the tokens of the {machine}'s REST API.", no_args_is_help=True)
+    app = CommandGroup(
+        translate_errors, help=f"Manage the tokens of the {machine}'s REST API.", no_args_is_help=True
+    )
 
     @app.result_command("create")
-    @translate_errors()
     def create(
         name: Annotated[str, typer.Argument(help="Identifies the token's user in the audit log.")],
         scope: Annotated[str, typer.Option(help="read, operate or policy.")] = "read",
@@ -49,7 +50,6 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         return CommandResult(token.model_dump(), token.secret)
 
     @app.result_command("list")
-    @translate_errors()
     def list_tokens(config: ConfigOption = None) -> CommandResult:
         """List the tokens, without their secrets."""
         tokens = _open_store(machine, config).list_tokens()
@@ -61,7 +61,6 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         return CommandResult({"items": [each.model_dump() for each in tokens]}, "\n".join(lines))
 
     @app.result_command("revoke")
-    @translate_errors()
     def revoke(
         token_id: Annotated[int, typer.Argument(help="The token's id.")], config: ConfigOption = None
     ) -> CommandResult:

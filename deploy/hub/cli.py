@@ -26,6 +26,7 @@ from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
 
 app = CommandGroup(
+    translate_errors,
     no_args_is_help=True,
     add_completion=False,
     help="Set up and operate the hub on this machine (docs/how-to/deploy-hub.md).",
@@ -44,7 +45,6 @@ def _contract_option(help: str, minimum: int | None = None, maximum: int | None 
 
 
 @app.result_command("init")
-@translate_errors()
 def init(
     public_url: Annotated[
         str | None, _hub_option("Public HTTPS URL of the hub.", "COLLEGIUM_PUBLIC_URL")
@@ -205,7 +205,6 @@ def start(
 
 
 @app.result_command("backup")
-@translate_errors()
 def backup(
     out: Annotated[Path | None, typer.Option(help="New folder for the database and artifacts.")] = None,
     keys_out: Annotated[Path | None, typer.Option(help="New folder for the keys and hub.toml.")] = None,
@@ -240,7 +239,6 @@ def backup(
 
 
 @app.result_command("restore")
-@translate_errors()
 def restore(
     folder: Annotated[Path, typer.Argument(help="Folder created by `backup --out`.")],
     keys: Annotated[
@@ -261,7 +259,6 @@ def restore(
 
 
 @app.result_command("upgrade")
-@translate_errors()
 def upgrade(
     backup_out: Annotated[
         Path | None, typer.Option(help="New folder for the backup. Default: in state_folder.")

@@ -23,13 +23,14 @@ from tier_global.cli.common import OwnerKeyOption
 if TYPE_CHECKING:
     from deploy.node.operations import Node
 
-app = CommandGroup(help=main.app.info.help, add_completion=False, no_args_is_help=True)
-hospital_app = CommandGroup(help="List, add and remove the network's hospitals.", no_args_is_help=True)
+app = CommandGroup(translate_errors, help=main.app.info.help, add_completion=False, no_args_is_help=True)
+hospital_app = CommandGroup(
+    translate_errors, help="List, add and remove the network's hospitals.", no_args_is_help=True
+)
 NameArgument = Annotated[str, typer.Argument(help="Name of the hospital.")]
 
 
 @app.result_command("init")
-@translate_errors()
 def init(
     invite: Annotated[Path | None, typer.Option(help="Invite file from the hub's admin.")] = None,
     rpc_url: Annotated[
@@ -192,7 +193,6 @@ def _read_checked(file: str | Path) -> str:
 
 
 @app.result_command("certify")
-@translate_errors()
 def certify(
     hospital: Annotated[str, typer.Argument(help="Name of the hospital; it must match the request.")],
     request: Annotated[Path, typer.Option(help="Certificate request that the hospital sent.")],
@@ -228,7 +228,6 @@ def certify(
 
 
 @app.result_command("renew")
-@translate_errors()
 def renew(config: ConfigOption = None) -> CommandResult:
     """Issue new keys and certificates, valid for 360 days, to the network's server and the node."""
     from collegium.system.settings_file import find_settings
@@ -242,7 +241,6 @@ def renew(config: ConfigOption = None) -> CommandResult:
 
 
 @app.result_command("statistics")
-@translate_errors()
 def statistics(
     template: Annotated[str, typer.Argument(help="Digest of a task template, from the hub's admin.")],
     share: Annotated[bool, typer.Option(help="Send the network's totals to the hub.")] = True,
@@ -267,7 +265,6 @@ def statistics(
 
 
 @app.result_command("fetch-plugin")
-@translate_errors()
 def fetch_plugin(
     digest: Annotated[str, typer.Argument(help="Digest of the plugin, from the task's spec.")],
     out: Annotated[Path, typer.Option(help="File for the wheel.")],
@@ -285,7 +282,6 @@ def fetch_plugin(
 
 
 @hospital_app.result_command("list")
-@translate_errors()
 def list_hospitals(config: ConfigOption = None) -> CommandResult:
     """List the hospitals, with their connection and version."""
     hospitals = _open_node(config).read_overview().hospitals
@@ -299,7 +295,6 @@ def list_hospitals(config: ConfigOption = None) -> CommandResult:
 
 
 @hospital_app.result_command("add")
-@translate_errors()
 def add_hospital(
     name: NameArgument,
     policy_digest: Annotated[
@@ -315,7 +310,6 @@ def add_hospital(
 
 
 @hospital_app.result_command("remove")
-@translate_errors()
 def remove_hospital(name: NameArgument, config: ConfigOption = None) -> CommandResult:
     """Remove a hospital. The server disconnects it, and refuses its certificate from now on."""
     node = _open_node(config)

@@ -21,7 +21,11 @@ if TYPE_CHECKING:
     from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
     from tier_global.rounds.chain_view import JsonRpcChainView
 
-app = CommandGroup(help="Show this node's group; as its owner, manage members and pay.", no_args_is_help=True)
+app = CommandGroup(
+    translate_errors,
+    help="Show this node's group; as its owner, manage members and pay.",
+    no_args_is_help=True,
+)
 
 _DAY_S = 86_400
 _REMEDIES = {
@@ -39,18 +43,12 @@ PayerKeyOption = Annotated[
 
 @dataclass(frozen=True)
 class _OwnerFiles:
-    owner_key: Path | None
-    payer_key: Path | None
-    config: Path | None
+    owner_key_file: OwnerKeyOption = None
+    payer_key_file: PayerKeyOption = None
+    config: ConfigOption = None
 
 
-def _owner_files(
-    owner_key_file: OwnerKeyOption = None, payer_key_file: PayerKeyOption = None, config: ConfigOption = None
-) -> _OwnerFiles:
-    return _OwnerFiles(owner_key_file, payer_key_file, config)
-
-
-OwnerFiles = Annotated[_OwnerFiles, _owner_files]
+OwnerFiles = Annotated[_OwnerFiles, _OwnerFiles]
 """The options of every command that the group's owner signs."""
 
 
@@ -80,12 +78,11 @@ def show(config: ConfigOption = None) -> CommandResult:
 
     A group consists of the nodes with the same owner.
     """
-    with translate_errors():
-        from tier_global.cli.settings import open_settings
-        from tier_global.node.factory import connect_chain
+    from tier_global.cli.settings import open_settings
+    from tier_global.node.factory import connect_chain
 
-        settings = open_settings(config)
-        group = _read_group(connect_chain(settings), settings.address)
+    settings = open_settings(config)
+    group = _read_group(connect_chain(settings), settings.address)
     return CommandResult(asdict(group), group.describe())
 
 
@@ -153,7 +150,6 @@ def _read_group(chain: "JsonRpcChainView", node: str) -> Group:
     )
 
 
-@translate_errors()
 def _send(
     function: str,
     kind: "type[GroupConsent | PayeeChange | OwnerChange]",
@@ -179,8 +175,8 @@ def _send(
                 "bad_checksum", f"{address} has a wrong checksum; check it for a typing error"
             )
     # These are the caller's files, so they are read before root switches to the node's user.
-    owner_key = None if files.owner_key is None else read_key(files.owner_key)
-    payer_key = None if files.payer_key is None else read_key(files.payer_key)
+    owner_key = None if files.owner_key_file is None else read_key(files.owner_key_file)
+    payer_key = None if files.payer_key_file is None else read_key(files.payer_key_file)
     settings = open_settings(files.config)
     owner_key = owner_key or read_key(settings.key_file)
     chain = connect_chain(settings)

@@ -1,17 +1,20 @@
 """`collegium node`: run and inspect a node. `deploy.node` adds the set-up commands."""
 
+import signal
+from contextlib import suppress
 from typing import Annotated
 
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import JsonOption, exit_with_checks, fail, print_result
-from collegium.machine.errors import exit_on_error
+from collegium.cli.output import CommandGroup, CommandResult, JsonOption, exit_with_checks, fail
+from collegium.machine.errors import exit_on_error, translate_errors
 from collegium.machine.token_cli import ConfigOption
 from tier_global.cli import group_commands, member_commands
 from tier_global.cli.common import NodePart
 
-app = typer.Typer(
+app = CommandGroup(
+    translate_errors,
     help="Set up and run a network's node, and approve tasks. Admins list and admit nodes.",
     add_completion=False,
     no_args_is_help=True,
@@ -60,12 +63,7 @@ def start(
 @app.command(hidden=True)
 def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> None:
     """Run the signer, which holds the signing key and signs the node's round messages. Part of `start`."""
-    import signal
-    from contextlib import suppress
-
-    from collegium.system.processes import die_with_parent
     from tier_global.cli.settings import open_settings, stop_when_key_changes
-    from tier_global.logs import configure_logging
     from tier_global.node.factory import open_signer
     from tier_global.signer.unix_socket import listen, serve
 
@@ -73,10 +71,7 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
         settings = open_settings(config)
         if settings.signer_socket is None:
             fail(ExitCode.BAD_INPUT, f"signer_socket is not set in {settings.file}", as_json=False)
-        configure_logging()
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
-        if parent_pid is not None:
-            die_with_parent(parent_pid)
+        _prepare_service(parent_pid)
         with open_signer(settings) as node_signer, listen(settings.signer_socket) as server:
             typer.echo(f"signing for {node_signer.node} with {node_signer.address()}", err=True)
             stop_when_key_changes(settings)
@@ -86,45 +81,36 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
 @app.command(hidden=True)
 def report_status(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> None:
     """Report the status of the network's sites to the hub periodically. Part of `start`."""
-    import signal
-    from contextlib import suppress
-
-    from collegium.system.processes import die_with_parent
     from tier_global.cli.settings import open_settings
     from tier_global.cli.status_reporter import report_forever
     from tier_global.errors import SetupError
-    from tier_global.logs import configure_logging
 
     try:
         settings = open_settings(config)
     except SetupError as error:
         # Not BAD_INPUT: on that exit code the supervisor stops the whole node.
         fail(ExitCode.FAILED, str(error), as_json=False)
-    configure_logging()
     with suppress(KeyboardInterrupt):
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
-        if parent_pid is not None:
-            die_with_parent(parent_pid)
+        _prepare_service(parent_pid)
         report_forever(settings)
 
 
-@app.command()
-def bundle(as_json: JsonOption = False) -> None:
+@app.result_command("bundle")
+def bundle() -> CommandResult:
     """Print the SHA-256 of the installed app bundle, for `allowed_bundles` in node.toml."""
     from tier_global.flower.bundle import installed_bundle
 
     digest = installed_bundle()
-    print_result({"bundle": digest}, digest, as_json)
+    return CommandResult({"bundle": digest}, digest)
 
 
-@app.command()
-def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("status")
+def status(config: ConfigOption = None) -> CommandResult:
     """Show the node's identity, its state on chain, its recorded replies and its failures."""
     from tier_global.cli.settings import open_settings
     from tier_global.node.status import read_status
 
-    with exit_on_error(as_json):
-        node_status = read_status(open_settings(config))
+    node_status = read_status(open_settings(config))
     lines = [
         f"node {node_status.address}, signing key {node_status.signer}",
         f"on chain: {node_status.on_chain}",
@@ -144,7 +130,18 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         ),
         *(f"ALERT ({alert.code}): {alert.message}" for alert in node_status.alerts or ()),
     ]
-    print_result(node_status.model_dump(mode="json"), "\n".join(lines), as_json)
+    return CommandResult(node_status.model_dump(mode="json"), "\n".join(lines))
+
+
+def _prepare_service(parent_pid: int | None) -> None:
+    """Start logging, and raise `KeyboardInterrupt` on SIGTERM or when the parent exits."""
+    from collegium.system.processes import die_with_parent
+    from tier_global.logs import configure_logging
+
+    configure_logging()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if parent_pid is not None:
+        die_with_parent(parent_pid)
 
 
 app.add_typer(member_commands.app)

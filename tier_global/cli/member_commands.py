@@ -21,7 +21,7 @@ from tier_global.cli.common import OwnerKeyOption
 if TYPE_CHECKING:
     from tier_global.cli.membership import Member
 
-app = CommandGroup()
+app = CommandGroup(translate_errors)
 
 TaskOption = Annotated[int, typer.Option("--task", min=1, help="The on-chain task ID.")]
 _PAYER = typer.Option("--payer-key-file", help="Bypass the hub: key file of any account that pays the gas.")
@@ -63,7 +63,6 @@ MemberOptions = Annotated[Callable[[], "Member"], _member_options]
 
 
 @app.result_command("login")
-@translate_errors()
 def login(
     out: Annotated[Path, typer.Option(help="File to write the token to, readable only by you.")],
     config: ConfigOption = None,
@@ -80,7 +79,6 @@ def login(
 
 
 @app.result_command("approve")
-@translate_errors()
 def approve(
     task: TaskOption,
     open_member: MemberOptions,
@@ -131,7 +129,6 @@ def approve(
 
 
 @app.result_command("revoke")
-@translate_errors()
 def revoke(task: TaskOption, open_member: MemberOptions) -> CommandResult:
     """Revoke the approval of a task. The node stops working on it at once, even in an open round."""
     member = open_member()
@@ -147,7 +144,6 @@ def revoke(task: TaskOption, open_member: MemberOptions) -> CommandResult:
 
 
 @app.result_command("leave")
-@translate_errors()
 def leave(open_member: MemberOptions) -> CommandResult:
     """Revoke the node's approvals of all unfinished tasks. Fails while it is selected for an open round."""
     member = open_member()
@@ -161,7 +157,6 @@ def leave(open_member: MemberOptions) -> CommandResult:
 
 
 @app.result_command("fetch")
-@translate_errors()
 def fetch(
     task: TaskOption,
     out: Annotated[
@@ -198,7 +193,6 @@ def fetch(
 
 
 @app.result_command("withdraw")
-@translate_errors()
 def withdraw(
     task: Annotated[str, typer.Option(help="The task ID, or the spec digest that the hospital reported.")],
     first_round: Annotated[
@@ -218,7 +212,6 @@ def withdraw(
 
 
 @app.result_command("rotate")
-@translate_errors()
 def rotate(
     new_key_file: Annotated[
         Path,
@@ -253,7 +246,6 @@ def rotate(
 
 
 @app.result_command("submit")
-@translate_errors()
 def submit(
     task: TaskOption, payer_key_file: Annotated[Path, _PAYER], config: ConfigOption = None
 ) -> CommandResult:
