@@ -108,7 +108,8 @@ def personalize(
         )
         own = SiteExamples(records.training.examples, records.heldout.examples)
         shared, stage = task.shared.adapter, f"training on {describe_device(device)}"
-        alone = trainer.train(initial, [own], task.rounds, partial(report, f"{ALONE}: {stage}"))
+        max_steps = permit.read_policy().work.max_steps_per_round
+        alone = trainer.train(initial, [own], task.rounds, partial(report, f"{ALONE}: {stage}"), max_steps)
         tuned = trainer.fine_tune(
             shared, alone, own, task.rounds, partial(report, f"{PERSONALIZED}: {stage}")
         )

@@ -124,8 +124,13 @@ class Training(SpecModel):
         """Return the optimiser steps that a site with this many examples takes in a whole round."""
         if self.epochs is None:
             return self.steps
-        wanted = math.floor(self.epochs * max(1.0, examples / self.batch_size))
-        return min(self.steps, max(wanted, self.inner_rounds * self.min_inner_steps))
+        return min(
+            self.steps, max(self.count_epoch_steps(examples), self.inner_rounds * self.min_inner_steps)
+        )
+
+    def count_epoch_steps(self, examples: int) -> int:
+        """Return the steps that ``epochs`` asks for, before any limit; 0 if it is not set."""
+        return math.floor((self.epochs or 0) * max(1.0, examples / self.batch_size))
 
     def select_steps(self, examples: int, inner_round: int) -> StepRange:
         """Return the range of a round's optimiser steps that a site takes in one inner round.

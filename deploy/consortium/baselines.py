@@ -2,13 +2,14 @@
 
 Both pool their hospitals' records, and use the `LocalTrainer` with which a hospital trains its own models. A
 network alone takes the steps of all its hospitals in all rounds, and central training those of all proposers.
+Central training is also tuned. Callers pass the federation's own task, and have no settings to choose.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
-from contracts.adapter.manifest import Buffer
+from contracts.adapter.manifest import Buffer, Tensors
 from deploy.consortium.consortium import Consortium
 from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
 from tier_local.evaluation.results import CENTRAL
@@ -47,24 +48,25 @@ class Baselines:
 
     def train_alone(self, network: str) -> Buffer:
         """Train on the records of one network's hospitals."""
-        return self._train(f"{network} alone", [network])
+        return self._train(f"{network} alone", [network], self.trainer.train)
 
     def train_central(self) -> Buffer:
-        """Train on the records of all hospitals."""
-        return self._train(CENTRAL, list(self._consortium.networks))
+        """Train on the records of all hospitals, with the settings that do best on their held-out records."""
+        networks = self._consortium.networks
+        share = min(1, self._terms.proposers / len(networks))
+        return self._train(CENTRAL, networks, partial(self.trainer.tune, share=share))
 
     def read_examples(self, folder: Path) -> SiteExamples:
         """Encode the training and held-out records in a hospital's data folder."""
         records = (read_records(folder / name, self._spec.data) for name in (TRAINING_FILE, HELDOUT_FILE))
         return SiteExamples(*(self._kind.encode(each).examples for each in records))
 
-    def _train(self, name: str, networks: Sequence[str]) -> Buffer:
+    def _train(self, name: str, networks: Iterable[str], train: Callable[..., Tensors]) -> Buffer:
         folders = [folder for each in networks for folder in self._consortium.data_folders[each].values()]
-        tensors = self.trainer.train(
+        tensors = train(
             self._consortium.read_initial_adapter().adapter,
             list(map(self.read_examples, folders)),
             self._terms.rounds,
             partial(self._progress, name),
-            share=min(1, self._terms.proposers / len(networks)),
         )
         return mmap_chunks(self._spec.manifest.iter_chunks(tensors))

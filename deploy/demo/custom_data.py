@@ -15,6 +15,7 @@ from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
 from deploy.demo.workload import MAX_BATCH_SIZE, MIN_RECORDS, Workload
 from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
+from tier_local.data.records import TRAINING_FILE, count_lines
 from tier_local.data.row_files import Row, RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.models.model_size import count_parameters, recommend_learning_rate
@@ -119,7 +120,8 @@ def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[
         passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
     )
     _write_records(checked.select(unique.tolist()), min(workload.test_records, len(unique) // 6), seed, out)
-    return _apply_workload(task, workload, folder), (
+    min_records = min(map(count_lines, out.glob(f"*/*/{TRAINING_FILE}")))
+    return _apply_workload(task, workload, folder, min_records), (
         f"{len(unique)} records of {data.file.name} were split among eight hospitals and a test set. "
         f"Each hospital trains up to {workload.steps} steps with batch size {workload.batch_size} per round."
     )
@@ -150,7 +152,7 @@ def _check_records(task: Task, file: RowFile) -> tuple[Task, CheckResult]:
     return task, task.check([file])
 
 
-def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
+def _apply_workload(task: Task, workload: Workload, model: Path, min_records: int) -> Task:
     """Return the draft with the workload's steps and batch size, and LoRA on the upper layers only."""
     # Imported here because it takes seconds, and invalid files should be rejected before that.
     from transformers import AutoConfig
@@ -161,6 +163,8 @@ def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
     # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
     # A draft's lower rate for free text would learn nothing in so few steps.
     rate = recommend_learning_rate(model) * math.sqrt(workload.batch_size / MAX_BATCH_SIZE)
+    # Baselines get all epochs, so ask only for those that the smallest hospital needs to take all its steps.
+    epochs = min(_MAX_EPOCHS, (workload.steps + 1) * workload.batch_size / min_records)
     return task.update(
         name="trial",
         rounds=None,
@@ -168,5 +172,5 @@ def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
         adapter={"layers_to_transform": list(range(blocks - adapted, blocks))},
         training={"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate}
         # All hospitals are on this machine, so short updates expose nothing. Long ones would overfit.
-        | {"epochs": _MAX_EPOCHS, "inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
+        | {"epochs": epochs, "inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
     )

@@ -1,6 +1,5 @@
 """Ways to train a task in this process. Each returns its final adapter."""
 
-import math
 from contextlib import closing
 from pathlib import Path
 
@@ -9,10 +8,8 @@ from deploy.consortium.baselines import Baselines
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.poison import POISONING_BACKEND, poison_adapter
 from tests.bench._tasks import Task
-from tier_local.data.records import TRAINING_FILE, count_lines
+from tier_local.data.records import TRAINING_FILE
 from tier_local.training.learner import batch_seed
-
-_CENTRAL_MICRO_BATCH_SIZE = 20
 
 
 def train_federated(task: Task) -> Tensors:
@@ -29,21 +26,8 @@ def train_alone(task: Task, network: str) -> Tensors:
 
 
 def train_central(task: Task) -> Tensors:
-    """Train the central baseline with settings of its own: large batches, a warm-up and a cosine decay.
-
-    Takes at least the steps of one hospital, each on as many examples as all training hospitals together.
-    """
-    training, rounds, clients = task.spec.training, task.terms.rounds, len(select_clients(task, 1))
-    steps = training.count_steps(max(map(count_lines, task.data.rglob(TRAINING_FILE))))
-    central = task.with_training(
-        steps=math.ceil(steps / clients),
-        epochs=None,
-        inner_rounds=1,
-        batch_size=training.batch_size * clients,
-        micro_batch_size=_CENTRAL_MICRO_BATCH_SIZE,
-        schedule={"warmup_steps": rounds * steps // 10, "shape": "cosine", "rounds": rounds},
-    )
-    return task.spec.manifest.decode(Baselines(central.create_consortium()).train_central())
+    """Train the central baseline."""
+    return task.spec.manifest.decode(Baselines(task.create_consortium()).train_central())
 
 
 def train_flat(task: Task) -> Tensors:

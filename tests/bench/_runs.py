@@ -22,6 +22,7 @@ from tests.support.paths import REPOSITORY
 from tier_local.data.records import HELDOUT_FILE
 from tier_local.kinds.language.encoding import Example
 from tier_local.training.learner import Learner
+from tier_local.training.local import search_learning_rate
 
 SEEDS = range(1, 1 + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
 _STORE = make_scratch_folder() if TINY else Path("var/bench/runs")
@@ -95,11 +96,7 @@ def tune_learning_rate(method: Callable[[Task], Tensors], task: Task) -> float:
     def validate(rate: float) -> float:
         return measure(method, task.with_training(learning_rate=rate)).validation_nats
 
-    rate = task.spec.training.learning_rate
-    for factor in (0.5,) if TINY else (0.5, 2.0):
-        while validate(rate) > validate(rate * factor):
-            rate *= factor
-    return rate
+    return search_learning_rate(validate, task.spec.training.learning_rate)
 
 
 def mean_loss(results: Sequence[Result]) -> float:

@@ -1,7 +1,7 @@
 """Compares federated, central and single-network training for the built-in task kinds, and tries a poisoner.
 
-Every task uses the draft for its largest network's data, default terms and hospital policies. Central
-training makes the same passes over all networks' training records.
+Every task uses the draft for its largest network's data, default terms and hospital policies. The
+baselines are those of `collegium simulate`.
 
 Each round is played again from the same parent with one more network, which trains on falsified targets. It
 uses the first round's learning rate and multiplies its update by the number of networks (model replacement,
@@ -38,7 +38,6 @@ from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
 from tests.support.kind_data import Rows, save_tiny_encoder
-from tests.support.task_specs import changed
 from tier_global.node.inner import EvaluationResult
 from tier_local.data.records import TRAINING_FILE, read_records
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
@@ -115,10 +114,7 @@ class _Experiment:
         result = _Result(relaxed_rules=self._honest.list_relaxed_rules())
         with closing(InProcessConsortium(self._attacked)) as consortium:
             self._run.add_adapter("federated", self._train_federated(consortium, result))
-        # The baselines get all epochs, even where the task limits a hospital's steps.
-        training = self._spec.training.model_dump(mode="json") | {"steps": 100_000}
-        unlimited = replace(self._honest.task, spec=changed(self._spec, training=training))
-        for name, adapter in Baselines(replace(self._honest, task=unlimited)).train(self._honest.networks):
+        for name, adapter in Baselines(self._honest).train(self._honest.networks):
             self._run.add_adapter(name, adapter)
         test = self._task.test
         result.metrics = (

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from tests.bench._medquad import find_medquad
 from tests.bench._methods import train_alone, train_central, train_federated
 from tests.bench._rows import Row
-from tests.bench._runs import SEEDS, format_losses, mean_loss, measure, tune_learning_rate
+from tests.bench._runs import SEEDS, format_losses, mean_loss, measure
 from tests.bench._tasks import Task, build_default_task, build_medquad_task
 
 
@@ -22,9 +22,8 @@ def run() -> Iterator[Row]:
 def _central() -> Iterator[Row]:
     tasks = [build_default_task(seed) for seed in SEEDS]
     ours = [measure(train_federated, task) for task in tasks]
-    rate = tune_learning_rate(train_central, tasks[0])
-    central = [measure(train_central, task.with_training(learning_rate=rate)) for task in tasks]
-    how = f"{format_losses(federated=ours, central=central)}; central's tuned learning rate {rate:g}"
+    central = [measure(train_central, task) for task in tasks]
+    how = format_losses(federated=ours, central=central)
     yield Row.at_most("learning.gap_to_central_nats", mean_loss(ours) - mean_loss(central), "nats", 0.1, how)
 
 

@@ -5,6 +5,7 @@ Shapes: B examples, S strata.
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import os
 import random
@@ -12,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, islice
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 import torch
@@ -25,7 +26,7 @@ from torch import Tensor
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from contracts.task.training import StepRange
+from contracts.task.training import StepRange, Training
 from tier_local.devices import AttnImplementation, select_device
 from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.training import dp_sgd
@@ -254,6 +255,12 @@ class Learner:
         """
         return self.model.evaluate(adapters, examples, progress, separately=separately)
 
+    def with_training(self, training: Training) -> Self:
+        """Return a learner for the same loaded model with another batch size, learning rate or schedule."""
+        learner = copy.copy(self)
+        learner._spec = self._spec.model_copy(update={"training": training})
+        return learner
+
     def with_adapter(self, tensors: Tensors | None) -> torch.nn.Module:
         """Load an adapter (None disables it) and return the model, for example for generation."""
         self._adapter.load(tensors)
@@ -420,7 +427,7 @@ class Learner:
         # Through the counts, one patient would change all others' gradients, which ε does not cover.
         if self._spec.privacy is None and all(each.label_offsets is None for each in examples):
             examples = with_offsets(examples, compute_offsets(self._kind, examples, mask=True))
-        return self.model.prepare_training(examples, needed, round_steps)
+        return self.model.prepare_training(examples, needed, round_steps * self._spec.training.batch_size)
 
     def _load(self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None) -> TaskModel[Any]:
         return kind.load_model(self._spec, self.device, attn_implementation)

@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
@@ -18,7 +19,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.training import StepRange
+from contracts.task.training import Schedule, StepRange, Training
 from tier_local.devices import AttnImplementation
 from tier_local.files import mmap_chunks
 from tier_local.training.label_offsets import compute_offsets, with_offsets
@@ -28,6 +29,7 @@ from tier_local.training.task_model import AnyExample, ModelLoader, ProgressCall
 
 _CHECKPOINTS, _RESAMPLES = 8, 256
 _DIVERGED_LOSS_NATS = 1e6
+_MAX_RATE_CHANGES = 5
 
 
 @dataclass(frozen=True, eq=False)
@@ -63,25 +65,63 @@ class LocalTrainer:
         sites: Sequence[SiteExamples],
         rounds: int,
         progress: ProgressCallback,
-        share: float = 1.0,
+        max_steps: int | None = None,
     ) -> Tensors:
         """Train on pooled examples, each with its own site's label offsets.
 
         Args:
             start: The adapter to start from.
             sites: The examples.
-            rounds: Training takes the steps of all these sites in this many rounds.
+            rounds: Training takes the steps of all these sites in this many rounds. It gets all of the task's
+                `epochs`, even where `steps` cuts a federated round short.
             progress: Called between steps, and between the batches of held-out examples.
-            share: The fraction of the sites that would train in one round.
+            max_steps: A hospital policy's limit on the steps of a round.
 
         Returns:
             The result of `average_checkpoints`, for the start and eight checkpoints.
         """
-        training = self._spec.training
-        round_steps = math.ceil(share * sum(training.count_steps(len(each.training)) for each in sites))
+        steps = self._count_round_steps(sites)
+        steps = min(steps, max_steps or steps)
         # Steps beyond the first round's continue the learning rate schedule.
-        steps = StepRange(0, rounds * round_steps, round_steps)
-        return self._combine(self._collect_checkpoints(start, sites, steps, progress), sites, progress)
+        return self._fit(self._spec.training, start, sites, StepRange(0, rounds * steps, steps), progress)
+
+    def tune(
+        self,
+        start: Tensors,
+        sites: Sequence[SiteExamples],
+        rounds: int,
+        progress: ProgressCallback,
+        share: float,
+    ) -> Tensors:
+        """Train several times for the same epochs, and return the model with the lowest held-out loss.
+
+        The first run is that of `train`. But a task's settings were chosen for one site's examples. So the
+        others join the sites' batches, warm up, decay with a cosine, and search for their learning rate.
+
+        `share` is the fraction of the sites that would train in one round, and scales the epochs.
+        """
+        training, batches = self._spec.training, math.ceil(share * self._count_round_steps(sites))
+        plain = self._fit(training, start, sites, StepRange(0, rounds * batches, batches), progress)
+        joined = max(1, round(share * len(sites)))
+        steps = math.ceil(batches / joined)
+        schedule = Schedule(shape="cosine", rounds=rounds)
+        changes = {
+            "batch_size": joined * training.batch_size,
+            "micro_batch_size": min(training.batch_size, training.micro_batch_size or training.batch_size),
+            "schedule": schedule.model_copy(update={"warmup_steps": rounds * steps // 10}),
+        }
+        best, best_nats = plain, self._evaluate(sites, progress, [plain]).mean()
+
+        def try_rate(rate: float) -> float:
+            nonlocal best, best_nats
+            settings = training.model_copy(update=changes | {"learning_rate": rate})
+            adapter = self._fit(settings, start, sites, StepRange(0, rounds * steps, steps), progress)
+            if (nats := self._evaluate(sites, progress, [adapter]).mean()) < best_nats:
+                best, best_nats = adapter, nats
+            return float(nats)
+
+        search_learning_rate(try_rate, training.learning_rate)
+        return best
 
     def fine_tune(
         self, start: Tensors, alone: Tensors, site: SiteExamples, rounds: int, progress: ProgressCallback
@@ -93,12 +133,21 @@ class LocalTrainer:
         """
         round_steps = self._spec.training.count_steps(len(site.training))
         steps = StepRange(rounds * round_steps // 2, rounds * round_steps, round_steps)
-        tuned = self._combine(self._collect_checkpoints(start, [site], steps, progress), [site], progress)
-        return self._combine([tuned, alone], [site], progress)
+        tuned = self._fit(self._spec.training, start, [site], steps, progress)
+        return average_checkpoints([tuned, alone], partial(self._evaluate, [site], progress))
 
-    def _collect_checkpoints(
-        self, start: Tensors, sites: Sequence[SiteExamples], steps: StepRange, progress: ProgressCallback
-    ) -> list[Tensors]:
+    def _count_round_steps(self, sites: Sequence[SiteExamples]) -> int:
+        training, sizes = self._spec.training, (len(site.training) for site in sites)
+        return sum(max(training.count_steps(size), training.count_epoch_steps(size)) for size in sizes)
+
+    def _fit(
+        self,
+        training: Training,
+        start: Tensors,
+        sites: Sequence[SiteExamples],
+        steps: StepRange,
+        progress: ProgressCallback,
+    ) -> Tensors:
         manifest, checkpoints, examples = self._spec.manifest, [start], []
         for site in sites:
             examples += with_offsets(site.training, compute_offsets(self._kind, site.training, mask=True))
@@ -113,12 +162,14 @@ class LocalTrainer:
                 )
             progress(done, len(steps))
 
-        self._learner.train(start, examples, f"{self._spec.training.seed} local", 1, on_step, steps)
-        return checkpoints
+        learner = self._learner.with_training(training)
+        learner.train(start, examples, f"{training.seed} local", 1, on_step, steps)
+        return average_checkpoints(checkpoints, partial(self._evaluate, sites, progress))
 
-    def _combine(
-        self, checkpoints: Sequence[Tensors], sites: Sequence[SiteExamples], progress: ProgressCallback
-    ) -> Tensors:
+    def _evaluate(
+        self, sites: Sequence[SiteExamples], progress: ProgressCallback, adapters: Sequence[Tensors]
+    ) -> NDArray[np.float64]:
+        """Return the adapters' weighted losses on a fixed sample of the held-out examples, `(C, B)`."""
         data, heldout = self._spec.data, []
         for site in sites:
             heldout += with_offsets(site.heldout, compute_offsets(self._kind, site.training))
@@ -126,14 +177,21 @@ class LocalTrainer:
         sample = random.Random(self._spec.training.seed).sample(heldout, limit)
         strata_B = np.array([example.stratum for example in sample])
         weights_B = compute_training_weights(strata_B, data.loss_weights)[strata_B]
+        named = {str(number): each for number, each in enumerate(adapters)}
+        losses_CB = np.stack(list(self._learner.evaluate_per_example(named, sample, progress).values()))
+        # Not clipped as in a vote, which would hide progress on examples that the start gets badly wrong.
+        return np.asarray(np.fmin(losses_CB, _DIVERGED_LOSS_NATS) * weights_B)
 
-        def evaluate(adapters: Sequence[Tensors]) -> NDArray[np.float64]:
-            named = {str(number): each for number, each in enumerate(adapters)}
-            losses_CB = np.stack(list(self._learner.evaluate_per_example(named, sample, progress).values()))
-            # Not clipped as in a vote, which would hide progress on examples that the start gets badly wrong.
-            return np.asarray(np.fmin(losses_CB, _DIVERGED_LOSS_NATS) * weights_B)
 
-        return average_checkpoints(checkpoints, evaluate)
+def search_learning_rate(compute_loss: Callable[[float], float], rate: float) -> float:
+    """Halve or double a learning rate while its loss falls, at most five times. Tries no rate twice."""
+    loss = cache(compute_loss)
+    for factor in (0.5, 2.0):
+        for _ in range(_MAX_RATE_CHANGES):
+            if not loss(rate) > loss(rate * factor):
+                break
+            rate *= factor
+    return rate
 
 
 def average_checkpoints(

@@ -72,14 +72,14 @@ class TaskModel(ABC, Generic[ExampleT]):
         return nullcontext()
 
     def prepare_training(
-        self, examples: Sequence[ExampleT], needed: Sequence[int], round_steps: int
+        self, examples: Sequence[ExampleT], needed: Sequence[int], round_examples: int
     ) -> list[ExampleT]:
         """Return examples in the form that `backward` takes.
 
         Args:
             examples: All of the site's training examples.
             needed: The indices of those to return.
-            round_steps: The steps of the whole round, which decide whether a cache is worthwhile.
+            round_examples: Steps × batch size of the whole round, which decides whether to use a cache.
         """
         return [examples[index] for index in needed]
 

@@ -77,13 +77,13 @@ class CausalLmModel(TaskModel[Example]):
         return self._model.set_packing(False)
 
     def prepare_training(
-        self, examples: Sequence[Example], needed: Sequence[int], round_steps: int
+        self, examples: Sequence[Example], needed: Sequence[int], round_examples: int
     ) -> list[Example]:
         """Append their labels to the examples, and decide whether to cache activations."""
         # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
         # else.
         self.adapter.module.train(self._spec.training.gradient_checkpointing)
-        is_cached = self._should_cache(len(examples), round_steps)
+        is_cached = self._should_cache(len(examples), round_examples)
         if self._spec.privacy is not None and not self.per_example_layers:
             # Patients share no pass here, so not even rounding depends on another patient.
             separate = [self._objective.training_row(examples[index]) for index in needed]
@@ -224,7 +224,7 @@ class CausalLmModel(TaskModel[Example]):
         cache = ActivationCache(self._model, frozen_blocks, self.device)
         return cache if frozen_blocks and cache.is_exact() else None
 
-    def _should_cache(self, examples: int, round_steps: int) -> bool:
+    def _should_cache(self, examples: int, round_examples: int) -> bool:
         """Return whether caching the training examples' activations would save time.
 
         The choice affects rounding, so it must not depend on what the cache holds.
@@ -232,7 +232,7 @@ class CausalLmModel(TaskModel[Example]):
         return (
             self._activations is not None
             and self._activations.can_hold(examples * require_language_data(self._spec.data).max_tokens)
-            and round_steps * self._spec.training.batch_size >= _MIN_CACHED_EPOCHS * examples
+            and round_examples >= _MIN_CACHED_EPOCHS * examples
         )
 
     def _scores(self, hidden_NH: Tensor) -> Tensor:

@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import math
 import random
 from pathlib import Path
 from typing import Any
@@ -67,23 +68,27 @@ def test_the_seed_determines_the_result(task: collegium.Task) -> None:
     assert first == again != other
 
 
-def test_baselines_get_the_records_and_steps_of_their_hospitals(
-    task: collegium.Task, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("epochs", [False, 2])
+def test_baselines_get_the_records_and_all_epochs_of_their_hospitals(
+    task: collegium.Task, monkeypatch: pytest.MonkeyPatch, epochs: int
 ) -> None:
     calls, train = [], Learner.train
 
     def record(*arguments: Any, **options: Any) -> Any:
         call = inspect.signature(train).bind(*arguments, **options).arguments
-        calls.append((len(call["examples"]), len(call["steps"])))
+        calls.append((len(call["examples"]), len(call["steps"]), call["self"]._spec.training.batch_size))
         return train(*arguments, **options)
 
     monkeypatch.setattr(Learner, "train", record)
-    task = task.update(rounds=2, training={"inner_rounds": 1})
+    task = task.update(rounds=2, training={"inner_rounds": 1, "epochs": epochs, "batch_size": 16})
     collegium.simulate(task, ROWS, networks=2, hospitals=2, baselines=["network-1"])
-    *federated, alone, central = calls
-    sizes = [size for size, _ in federated]
-    assert alone == (sum(sizes[:2]), 2 * 2 * 10)
-    assert central == (sum(sizes[:4]), sum(steps for _, steps in federated))
+    sizes, (alone, central, *tuned) = [size for size, *_ in calls[:4]], calls[8:]
+    steps = [epochs * size // 16 or 10 for size in sizes]
+    assert {each[1:] for each in calls[:8]} == {(10, 16)}
+    assert alone == (sum(sizes[:2]), 2 * sum(steps[:2]), 16)
+    assert central == (sum(sizes), 2 * sum(steps), 16)
+    assert len(tuned) >= 3
+    assert set(tuned) == {(sum(sizes), 2 * math.ceil(sum(steps) / 4), 4 * 16)}
 
 
 def test_a_policy_that_would_stop_a_deployment_stops_a_simulation(task: collegium.Task) -> None:

@@ -1,9 +1,9 @@
-"""The choice among the checkpoints of local training."""
+"""The choice among the checkpoints and learning rates of local training."""
 
 import numpy as np
 import pytest
 
-from tier_local.training.local import average_checkpoints
+from tier_local.training.local import average_checkpoints, search_learning_rate
 
 CHECKPOINTS = [{"w": np.float32([value])} for value in (0, 1, 100)]
 
@@ -19,6 +19,13 @@ def test_a_small_lead_decides_only_with_many_examples(
     )["w"]
     assert mean.dtype == np.float32
     assert low < mean[0] <= high
+
+
+@pytest.mark.parametrize(("best", "found", "runs"), [(1, 1, 3), (0.25, 0.25, 4), (4, 4, 5), (1000, 32, 7)])
+def test_the_search_for_a_learning_rate_follows_the_loss(best: float, found: float, runs: int) -> None:
+    tried = []
+    assert search_learning_rate(lambda rate: tried.append(rate) or abs(rate - best), 1) == found
+    assert len(tried) == runs
 
 
 def test_checkpoints_with_a_barrier_between_them_are_not_averaged() -> None:
