@@ -23,7 +23,7 @@ from tier_local.files import mmap_chunks
 from tier_local.run import Owner, Run
 from tier_local.site.idle import evict_idle_models
 from tier_local.site.model import load_task_kind
-from tier_local.site.permit import LocalPermit
+from tier_local.site.permit import LocalWork, SitePolicy
 from tier_local.site.policy.resources import (
     limit_to_free_memory,
     restore_memory_limit,
@@ -88,7 +88,7 @@ def personalize(
         progress(stage, done, total)
 
     with restore_memory_limit():
-        permit = LocalPermit(site, spec, task.shared.digest)
+        permit = SitePolicy(site).admit(LocalWork("personalize", spec, model_digest=task.shared.digest))
         kind = load_task_kind(site, spec)
         records = permit.records(kind)
         evict_idle_models(site.state_folder)

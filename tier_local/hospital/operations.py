@@ -34,8 +34,6 @@ from tier_local.data.records import (
     TRAINING_FILE,
     Record,
     is_plain_patient_id,
-    read_records,
-    read_records_by_line,
 )
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
@@ -50,9 +48,11 @@ from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.resources import select_permitted_device
 from tier_local.site.policy.schema import (
     Policy,
     find_plugin_refusal,
@@ -61,6 +61,7 @@ from tier_local.site.policy.schema import (
     require_kill_switch_off,
 )
 from tier_local.site.policy.task_review import Risk, describe_task, find_risks
+from tier_local.site.records import InventoryPermit
 from tier_local.site.settings import SITE_LOG_FILE
 
 if TYPE_CHECKING:
@@ -284,7 +285,7 @@ class Hospital:
         """Return the data sets that have records."""
         approved, found = [task for task in self.list_tasks() if task.status == "approved"], []
         for name, folder in self.settings.find_datasets().items():
-            patients = [record.patient for record in _read_dataset(folder)]
+            patients = [record.patient for record in self._open(folder).read_all()]
             tasks = [task.digest for task in approved if task.dataset == name]
             found.append(
                 DatasetSummary(
@@ -377,15 +378,15 @@ class Hospital:
             privacy_budget.assume_spent(state, policy, [*approved, *later_tasks])
 
     def prepare_audit(self, spec: TaskSpec) -> "LeakageAudit":
-        """Set up a leakage audit of a task on its data set, without the withdrawn records."""
+        """Set up a leakage audit of a task, approved or not, on its data set without withdrawn records."""
         from tier_local.evaluation.leakage_audit import LeakageAudit
-        from tier_local.site.policy.resources import select_permitted_device
 
+        self._require_plugin(spec)
         policy, site = self.read_policy(), self.settings.site_file()
-        if refusal := find_plugin_refusal(policy, spec.plugin):
-            raise ConflictError(refusal.detail, "plugin_not_approved")
+        self._find_dataset(policy.task_datasets.get(spec.digest, DEFAULT_DATASET))
+        permit = SitePolicy(site).admit(LocalWork("audit", spec))
         device = select_permitted_device(site.local_device, policy.resources)
-        return LeakageAudit(spec, site.model_cache, self._read_training_records(spec), site.threads, device)
+        return LeakageAudit(spec, site.model_cache, permit.read_raw(), site.threads, device)
 
     def personalize(
         self, spec: TaskSpec, model: Buffer, digest: str, rounds: int | None, progress: Callable[[str], None]
@@ -431,8 +432,7 @@ class Hospital:
         from tier_local.run import Run
 
         run = Run.load(self.find_results(digest), self.settings.model_cache)
-        if refusal := find_plugin_refusal(self.read_policy(), run.spec.plugin):
-            raise ConflictError(refusal.detail, "plugin_not_approved")
+        self._require_plugin(run.spec)
         progress(f"exporting {adapter}")
         # After a failure, nobody must take an earlier export for this one.
         (run.folder / EXPORT_FILE).unlink(missing_ok=True)
@@ -499,9 +499,8 @@ class Hospital:
 
         if register:
             self.require_own_data_folder()
+        self._require_plugin(spec)
         policy = self.read_policy()
-        if refusal := find_plugin_refusal(policy, spec.plugin):
-            raise ConflictError(refusal.detail, "plugin_not_approved")
         model = model_cache.find(spec.base_model, self.settings.model_cache)
         plugin = plugins.find_plugin(spec, self.settings.model_cache)
         kind, named = load_kind(spec.data, model, plugin), parse_assignments(columns, "--column")
@@ -551,7 +550,8 @@ class Hospital:
             if not is_plain_patient_id(identifier.strip()):
                 raise bad_input(f"patient {number}: give only the identifier, without quotation marks")
         datasets = {
-            name: list(_read_dataset(folder)) for name, folder in self.settings.find_datasets().items()
+            name: list(self._open(folder).read_all())
+            for name, folder in self.settings.find_datasets().items()
         }
         present = [record for each in datasets.values() for record in each]
         unnamed = [name for name, each in datasets.items() if not all(record.patient for record in each)]
@@ -670,18 +670,19 @@ class Hospital:
             raise NotFoundError(f"the site has no data set {name!r}")
         return folder
 
-    def _read_training_records(self, spec: TaskSpec) -> Sequence[Record]:
-        folder = self._find_dataset(self.read_policy().task_datasets.get(spec.digest, DEFAULT_DATASET))
-        records = read_records(folder / TRAINING_FILE, spec.data)
-        with consent.open_ledger(self.settings.state_folder) as ledger:
-            return ledger.without_withdrawn(records)
+    def _require_plugin(self, spec: TaskSpec) -> None:
+        if refusal := find_plugin_refusal(self.read_policy(), spec.plugin):
+            raise ConflictError(refusal.detail, "plugin_not_approved")
+
+    def _open(self, folder: Path) -> InventoryPermit:
+        return SitePolicy(self.settings.site_file()).admit(Inventory(folder))
 
     def _read_lines(self, dataset: str, name: str, numbers: Sequence[int]) -> list[Record]:
         if not numbers:
             return []
-        by_line = read_records_by_line(file := self._find_dataset(dataset) / name)
+        by_line = self._open(folder := self._find_dataset(dataset)).read_lines(name)
         if missing := set(numbers) - by_line.keys():
-            raise bad_input(f"{file} has no record in line {min(missing)}")
+            raise bad_input(f"{folder / name} has no record in line {min(missing)}")
         return [by_line[number] for number in numbers]
 
 
@@ -699,13 +700,6 @@ def _throttle(progress: Callable[[str], None]) -> Callable[[str, int, int], None
             progress(f"{stage}, {done} of {total}")
 
     return report
-
-
-def _read_dataset(folder: Path) -> Iterator[Record]:
-    for name in RECORD_FILES:
-        # A missing or damaged file must not prevent a withdrawal.
-        with suppress(InvalidInputError):
-            yield from read_records_by_line(folder / name, lambda _: None).values()
 
 
 def _get_fixed_fields(policy: Policy) -> tuple[str, str, set[str]]:

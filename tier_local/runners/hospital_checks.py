@@ -11,7 +11,7 @@ from pathlib import Path
 
 from collegium.system.checks import Check, all_pass, check_disk_space, check_sandbox, failed, note, ok
 from contracts.task import TaskSpec
-from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, count_records
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE
 from tier_local.devices import count_gpus, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
@@ -20,6 +20,7 @@ from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
+from tier_local.site.permit import Inventory, SitePolicy
 from tier_local.site.policy import consent
 from tier_local.site.policy.description import ANY_TASK_WARNING
 from tier_local.site.policy.egress import lock_egress_log
@@ -65,7 +66,7 @@ def hospital_checks(
         *(
             check
             for folder in _select_data_folders(hospital, spec)
-            for check in _check_records(folder, settings_file, is_needed=spec is not None)
+            for check in _check_records(hospital, folder, settings_file, is_needed=spec is not None)
         ),
     ]
     can_compute = with_workers or hospital.workers is None
@@ -143,7 +144,9 @@ def _select_data_folders(hospital: HospitalSettings, spec: TaskSpec | None) -> l
     return [hospital.data_folder / (name or "")]
 
 
-def _check_records(folder: Path, settings_file: Path, *, is_needed: bool) -> Iterator[Check]:
+def _check_records(
+    hospital: HospitalSettings, folder: Path, settings_file: Path, *, is_needed: bool
+) -> Iterator[Check]:
     remedy = (
         "run `collegium hospital dataset FILE --register`"
         if folder.is_relative_to(settings_file.resolve().parent)
@@ -154,13 +157,14 @@ def _check_records(folder: Path, settings_file: Path, *, is_needed: bool) -> Ite
     if not is_needed and os.access(folder, os.R_OK) and folder.is_dir() and not os.listdir(folder):
         yield note("records", f"none yet; once there is a task, {remedy}")
         return
-    for use, file in (("training", folder / TRAINING_FILE), ("voting", folder / HELDOUT_FILE)):
+    permit = SitePolicy(hospital.site_file()).admit(Inventory(folder))
+    for use, name in (("training", TRAINING_FILE), ("voting", HELDOUT_FILE)):
         try:
-            yield ok(f"records for {use}", f"{count_records(file)} in {file}")
+            yield ok(f"records for {use}", f"{permit.count(name)} in {folder / name}")
         except (InnerRoundError, OSError) as error:
             yield failed(f"records for {use}", f"{error}; {remedy}")
     try:
-        yield ok("records for testing", f"{count_records(folder / TEST_FILE)} in {folder / TEST_FILE}")
+        yield ok("records for testing", f"{permit.count(TEST_FILE)} in {folder / TEST_FILE}")
     except (InnerRoundError, OSError) as error:
         yield note(
             "records for testing",

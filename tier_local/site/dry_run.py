@@ -21,10 +21,10 @@ from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
-from tier_local.messages import JOB_KIND_LABELS, JobHeader
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.idle import evict_idle_models
 from tier_local.site.model import create_learner, load_task_kind, select_workers
-from tier_local.site.permit import rehearse
+from tier_local.site.permit import LocalWork, SitePolicy
 from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SiteFile
@@ -63,16 +63,10 @@ def _check_device(site: SiteFile) -> Check:
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     examples: dict[JobKind, Sequence[AnyExample]] = {}
     for kind, work in JOB_KIND_LABELS.items():
-        job = JobHeader(
-            kind=kind,
-            spec=spec.canonical_bytes().decode(),
-            parent_digest=spec.initial_adapter_digest,
-            round_number=1,
-            members=tuple(read_policy(site.policy_file).peers),
-        )
         try:
             select_workers(site, spec, kind)
-            encoded = rehearse(site, job, lambda: load_task_kind(site, spec))
+            permit = SitePolicy(site).admit(LocalWork("rehearse", spec, kind))
+            encoded = permit.rehearse(load_task_kind(site, spec))
         except ModelNotFoundError:
             at = " --path FOLDER" if spec.base_model.source.kind == "folder" else ""
             problem = f"{spec.base_model.source} is not in {site.model_cache}"

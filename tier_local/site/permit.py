@@ -5,20 +5,24 @@
     reply = permit.release(compute(records))      # checked again, logged, and only then published
 
 A permit is for one request. It opens the records at most once, and releases one result, of the one type that
-the request and its task call for. Whatever else is asked of it is refused. See ADR 0094.
+the request and its task call for. Whatever else is asked of it is refused. The hospital's own staff need a
+permit too, for `LocalWork` or an `Inventory`. Theirs have no way to release a result. See ADR 0094.
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import BinaryIO, NewType, assert_never
+from pathlib import Path
+from typing import BinaryIO, NewType, assert_never, overload
 
 from contracts.adapter.manifest import Tensors
 from contracts.api.status import SiteHeartbeat
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
+from tier_local.data.records import Record
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.kinds.base import AnyKind
 from tier_local.messages import (
@@ -48,9 +52,9 @@ from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.budgets import Workload, require_replies, round_down_count
 from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent
 from tier_local.site.policy.resources import limit_memory
-from tier_local.site.policy.schema import Policy
-from tier_local.site.records import Dataset, RecordCache, RecordStore, Selection
-from tier_local.site.scope import Scope
+from tier_local.site.policy.schema import Policy, read_policy
+from tier_local.site.records import Dataset, InventoryPermit, RecordCache, RecordStore, Selection
+from tier_local.site.scope import Purpose, Scope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
 from tier_local.site.swarm import require_pinned_swarm
@@ -63,26 +67,62 @@ _SECONDS_BETWEEN_CHECKS = 1.0
 
 
 @dataclass(frozen=True)
+class LocalWork:
+    """A request of the hospital's staff to use a task's records. It is free, and admitted at any hour.
+
+    Attributes:
+        purpose: `rehearse` is checked like a server's job, and `personalize` needs a task that may train and
+            vote. An `audit` needs no approval of the task, only of its plugin and of training on the data.
+        spec: The task.
+        use: The job to rehearse.
+        model_digest: The shared model to personalize, for the consent ledger.
+    """
+
+    purpose: Purpose
+    spec: TaskSpec
+    use: JobKind = "train"
+    model_digest: str | None = None
+
+
+@dataclass(frozen=True)
+class Inventory:
+    """A request of the hospital's staff to count or look up the records in a data set's folder.
+
+    It is always admitted: neither a pause nor a broken policy may keep a patient from withdrawing.
+    """
+
+    folder: Path
+
+
+@dataclass(frozen=True)
 class SitePolicy:
-    """The policy enforcer of a site. It alone can publish files and create replies.
+    """The policy enforcer of a site. It alone can issue permits, publish files and create replies.
 
     Attributes:
         site: The site's local settings, which name its policy file and state folder.
-        transport: Publishes the files of released results.
+        transport: Publishes the files of released results. The staff's requests need none.
         clock: Returns the Unix time.
     """
 
     site: SiteFile
-    transport: FileTransport
+    transport: FileTransport | None = None
     clock: Callable[[], float] = time.time
 
-    def admit(self, request: Request, origin: "Permit | None" = None) -> "Permit":
-        """Return a permit for a request, and apply the policy's memory and GPU limits to this process.
+    @overload
+    def admit(self, request: Request, origin: "Permit | None" = None) -> "Permit": ...
+    @overload
+    def admit(self, request: LocalWork) -> "LocalPermit": ...
+    @overload
+    def admit(self, request: Inventory) -> InventoryPermit: ...
+    def admit(
+        self, request: Request | LocalWork | Inventory, origin: "Permit | None" = None
+    ) -> "Permit | LocalPermit | InventoryPermit":
+        """Return a permit for a request. For a task, apply the policy's memory and GPU limits to the process.
 
-        No budget is spent yet. The task is stored for the hospital's staff to review, even if it is refused.
+        No budget is spent yet. A server's task is stored for the staff to review, even if it is refused.
 
         Args:
-            request: The server's request.
+            request: The request of the server, or of the hospital's staff.
             origin: The permit of the result that the site holds back for secure aggregation, if any.
 
         Raises:
@@ -91,6 +131,18 @@ class SitePolicy:
             InnerRoundError: The request does not fit its task, or the task's plugin is not installed.
             ProtocolError: The task is malformed.
         """
+        if isinstance(request, Inventory):
+            return InventoryPermit(request.folder)
+        if isinstance(request, LocalWork):
+            job = JobHeader(
+                kind=request.use,
+                spec=request.spec.canonical_bytes().decode(),
+                parent_digest=request.model_digest or request.spec.initial_adapter_digest,
+                round_number=1,
+                members=tuple(read_policy(self.site.policy_file).peers),
+            )
+            return LocalPermit(Scope(self.site, DryRun(job=job), self.clock, request.purpose))
+        assert self.transport is not None
         scope = Scope(self.site, request, self.clock)
         store_offered_task(self.site.state_folder, scope.spec)
         return Permit(scope, self.transport, origin)
@@ -124,7 +176,22 @@ class _HeldResult:
     log_deferred: Callable[[], None] | None
 
 
-class Permit:
+class _TaskPermit:
+    def __init__(self, scope: Scope) -> None:
+        self._scope, self._store, self._next_check_s = scope, RecordStore(scope), 0.0
+
+    def read_policy(self) -> Policy:
+        """Return the hospital's current policy."""
+        return self._scope.require_policy()
+
+    def check(self) -> None:
+        """Stop work that the policy or the kill switch now forbids. Reads them at most once per second."""
+        if time.monotonic() >= self._next_check_s:
+            self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
+            self.read_policy()
+
+
+class Permit(_TaskPermit):
     """Permission to serve one request. Obtain it from `SitePolicy.admit`.
 
     Its methods, except `fetch` and `fail`, raise `PolicyRefusalError` once the policy forbids the request.
@@ -138,27 +205,17 @@ class Permit:
     """
 
     def __init__(self, scope: Scope, transport: FileTransport, origin: "Permit | None") -> None:
-        self._workload = _admit(scope)
+        self._workload, self._transport = _admit(scope), transport
+        super().__init__(scope)
         self.site, self.spec, self.request = scope.site, scope.spec, scope.request
         self.mechanism = create_mechanism(scope)
         self.checkpoints = RoundCheckpoints(self.site, self.spec, self.request)
-        self._scope, self._transport, self._store = scope, transport, RecordStore(scope)
         self._selection: Selection | None = None
         self._logged_version: str | None = None
-        self._is_spent, self._next_check_s = False, 0.0
+        self._is_spent = False
         self._held: _HeldResult | None = None
         if isinstance(self.request, Mask | Unmask):
             self._held = self._take_over(origin)
-
-    def read_policy(self) -> Policy:
-        """Return the hospital's current policy."""
-        return self._scope.require_policy()
-
-    def check(self) -> None:
-        """Stop work that the policy or the kill switch now forbids. Reads them at most once per second."""
-        if time.monotonic() >= self._next_check_s:
-            self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
-            self.read_policy()
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """Download a file as `FileSource.fetch` does. Handlers get no transport, which could also publish."""
@@ -374,38 +431,30 @@ class Permit:
         )
 
 
-class LocalPermit:
-    """Permission for the hospital's own staff to fine-tune and test a task's model. It can release nothing.
+class LocalPermit(_TaskPermit):
+    """Permission for `LocalWork`. Obtain it from `SitePolicy.admit`. It can release nothing.
 
-    The policy must let the task train and vote. Its hours and budgets limit only what a server asks for.
-    The constructor and all methods raise `PolicyRefusalError`.
-
-    Args:
-        site: The site's local settings.
-        spec: The task.
-        model_digest: The shared model, for the consent ledger.
+    Its methods raise `PolicyRefusalError`. The records and any error must stay at the hospital.
     """
 
-    def __init__(self, site: SiteFile, spec: TaskSpec, model_digest: str) -> None:
-        job = partial(
-            JobHeader, spec=spec.canonical_bytes().decode(), parent_digest=model_digest, round_number=1
-        )
-        self._training = Scope(site, DryRun(job=job(kind="train")), ignored_rules={Rule.HOURS}, is_local=True)
-        self._voting = replace(self._training, request=DryRun(job=job(kind="evaluate")))
-        self._store, self._next_check_s = RecordStore(self._training), 0.0
-        limit_memory(self.read_policy().resources)
-        self._training.is_admitted = True
+    def __init__(self, scope: Scope) -> None:
+        super().__init__(scope)
+        if scope.purpose == "rehearse":
+            _admit(scope)
+        else:
+            limit_memory(self.read_policy().resources)
+            scope.is_admitted = True
 
-    def read_policy(self) -> Policy:
-        """Return the hospital's current policy."""
-        self._voting.require_policy()
-        return self._training.require_policy()
+    def read_raw(self) -> Sequence[Record]:
+        """Return the training records, not tokenized. Raises `InvalidInputError` if one does not fit."""
+        return self._store.read_raw("train")
 
-    def check(self) -> None:
-        """Stop work that the policy or the kill switch now forbids. Reads them at most once per second."""
-        if time.monotonic() >= self._next_check_s:
-            self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
-            self.read_policy()
+    def rehearse(self, kind: AnyKind) -> Dataset:
+        """Return the job's records if they are enough. Raises `InvalidInputError` if one does not fit."""
+        dataset = self._store.read(kind, RecordCache(), self.check, self._scope.use)
+        policy = self.read_policy()
+        _measure(self._scope, policy, len(dataset.records)).require_records(policy)
+        return dataset
 
     def records(self, kind: AnyKind) -> Selection:
         """Return all three parts, without withdrawn records. Raises `InvalidInputError` if one is empty."""
@@ -415,7 +464,7 @@ class LocalPermit:
         for name, part in zip(("training", "held-out", "test"), selection.parts, strict=True):
             if not part.records:
                 raise InvalidInputError(
-                    f"{self._training.site.site} has no usable {name} records. Registering a data set puts a "
+                    f"{self._scope.site.site} has no usable {name} records. Registering a data set puts a "
                     "tenth aside for testing; patients who trained or voted in this task do not count"
                 )
         return selection
@@ -429,22 +478,6 @@ class LocalPermit:
 def reject(error: InnerRoundError) -> Released:
     """Reply to a message that reaches no policy. The error's text must be fixed, and is not logged."""
     return Released(encode_failure(error))
-
-
-def rehearse(site: SiteFile, job: JobHeader, load_kind: Callable[[], AnyKind]) -> Dataset:
-    """Check a job as `SitePolicy.admit` does, at any hour, and return its records to the hospital's staff.
-
-    No permit is issued and nothing is charged. The result and any error must stay at the hospital.
-
-    Raises:
-        InnerRoundError: The policy refuses, `load_kind` fails, or a record does not fit the task.
-    """
-    scope = Scope(site, DryRun(job=job), ignored_rules={Rule.HOURS})
-    _admit(scope)
-    dataset = RecordStore(scope).read(load_kind(), RecordCache(), lambda: None, job.kind, strict=True)
-    policy = scope.require_policy()
-    _measure(scope, policy, len(dataset.records)).require_records(policy)
-    return dataset
 
 
 def _admit(scope: Scope) -> Workload:

@@ -1,6 +1,6 @@
-"""The only code that opens a hospital's data files for a request. Handlers reach it by `Permit.records`."""
+"""The only code that reads a hospital's registered records. All other code reaches it through a permit."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -10,14 +10,17 @@ from contracts.digests import sha256_digest
 from contracts.job import JobKind
 from tier_local.data.records import (
     HELDOUT_FILE,
+    RECORD_FILES,
     TEST_FILE,
     TRAINING_FILE,
     Record,
     count_lines,
+    count_records,
     names_patients,
     read_records,
+    read_records_by_line,
 )
-from tier_local.errors import PolicyRefusalError
+from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.rules import Rule
 from tier_local.site.policy import consent
@@ -71,6 +74,30 @@ class RecordCache:
     rounds: dict[Path, tuple[str, Selection]] = field(default_factory=dict)
 
 
+@dataclass(frozen=True)
+class InventoryPermit:
+    """Permission for the hospital's staff to count and look up records, including withdrawn ones.
+
+    Obtain it from `SitePolicy.admit`. It serves no task, and can release nothing.
+    """
+
+    _folder: Path
+
+    def count(self, name: str) -> int:
+        """Count the records of one file. Raises `InvalidInputError` if it is unreadable or malformed."""
+        return count_records(self._folder / name)
+
+    def read_lines(self, name: str) -> dict[int, Record]:
+        """Return the records of one file by line number. Raises as `count` does."""
+        return read_records_by_line(self._folder / name)
+
+    def read_all(self) -> Iterator[Record]:
+        """Yield all readable records. A missing or damaged file must not prevent a withdrawal."""
+        for name in RECORD_FILES:
+            with suppress(InvalidInputError):
+                yield from read_records_by_line(self._folder / name, lambda _: None).values()
+
+
 class RecordStore:
     """The data set of a request's task, and its consent ledger."""
 
@@ -103,41 +130,42 @@ class RecordStore:
             version += f" {status.st_size} {status.st_mtime_ns}"
         return version
 
-    def read(
-        self,
-        kind: AnyKind,
-        cache: RecordCache,
-        check: Callable[[], None],
-        use: Part,
-        *,
-        strict: bool = False,
-    ) -> Dataset:
-        """Read and tokenize the records that consent and the policy permit.
+    def read_raw(self, use: Part, on_unusable: Callable[[str], None] | None = None) -> Sequence[Record]:
+        """Read the records of one part as `read_records` does, without the withdrawn ones.
+
+        Raises:
+            PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
+        """
+        scope, file = self._scope, self._get_file(use)
+        is_covered = scope.purpose == "personalize" or scope.use in (use, "statistics")
+        if not (scope.is_admitted and is_covered):
+            raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
+        scope.require_policy()
+        if use == "test" and not file.exists():
+            return ()
+        records = read_records(file, scope.spec.data, on_unusable)
+        scope.has_opened_records = True
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            return ledger.without_withdrawn(records)
+
+    def read(self, kind: AnyKind, cache: RecordCache, check: Callable[[], None], use: Part) -> Dataset:
+        """Read and tokenize the records that consent and the policy permit. Raises as `read_raw` does.
 
         Args:
             kind: Tokenizes them.
             cache: Saves tokenizing the same records again.
             check: Called now and then. May raise to stop the work.
             use: `evaluate` reads the held-out records, `train` the training records, and `test` the rest.
-            strict: Raise for a record that does not fit the task, instead of skipping it. Never for a
-                server: a task that omits one label could probe whether any patient has that label.
-
-        Raises:
-            PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
         """
-        is_covered = self._scope.is_local or self._scope.use in (use, "statistics")
-        if not (self._scope.is_admitted and is_covered):
-            raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
-        self._scope.require_policy()
         spec, file, reasons = self._scope.spec, self._get_file(use), list[str]()
-        if use == "test" and not file.exists():
-            return EncodedDataset([], [], [], 0)
+        # Only a rehearsal raises for a record that does not fit the task. A server could otherwise probe,
+        # with a task that omits one label, whether any patient has that label.
+        strict = self._scope.purpose == "rehearse"
         on_unusable = None if strict else reasons.append
         # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
-        records: Sequence[Record] = read_records(file, spec.data, on_unusable)
-        self._scope.has_opened_records = True
-        with consent.open_ledger(self._site.state_folder) as ledger:
-            records = ledger.without_withdrawn(records)
+        records = self.read_raw(use, on_unusable)
+        if use == "test" and not file.exists():
+            return EncodedDataset([], [], [], 0)
         if not strict and spec.privacy is not None and spec.privacy.unit == "patient":
             reasons += ["the record names no patient" for record in records if record.patient is None]
             records = [record for record in records if record.patient is not None]
@@ -172,7 +200,7 @@ class RecordStore:
             PolicyRefusalError: One of them was withdrawn meanwhile, or the ledger is unusable.
         """
         spec, job = self._scope.spec, self._scope.request.job
-        use: consent.Use = "personalize" if self._scope.is_local else job.kind
+        use: consent.Use = "personalize" if self._scope.purpose == "personalize" else job.kind
         round_info = consent.RoundInfo(spec.name, spec.digest, job.round_number, job.parent_digest, use)
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))

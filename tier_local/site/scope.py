@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Literal
 
 from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST
@@ -25,6 +26,16 @@ from tier_local.site.settings import SiteFile
 
 CLOCK_TOLERANCE_S = 300
 """How far the clock may move backwards, to allow for NTP corrections."""
+Purpose = Literal["rehearse", "audit", "personalize"]
+"""The work for which a hospital's own staff can use a task's records."""
+_WAIVED_RULES: dict[Purpose | None, Collection[Rule]] = {
+    None: (),
+    "rehearse": {Rule.HOURS},
+    "personalize": {Rule.HOURS},
+    # An audit informs the decision about a task, so the policy need not accept the task yet.
+    "audit": set(Rule) - {Rule.PLUGINS, Rule.DATASETS},
+}
+"""The results of `find_refusals` that do not count. The kill switch is not among them."""
 
 
 @dataclass
@@ -35,8 +46,7 @@ class Scope:
         settings: The site's local settings.
         request: The server's request, which is not trusted.
         clock: Returns the Unix time.
-        ignored_rules: Rules that do not apply, because the hospital's own staff made the request.
-        is_local: Whether the hospital's staff want all parts of the data set, for a result that stays there.
+        purpose: Set if the request is not the server's, but stands for work of the hospital's staff.
         is_admitted: Whether the request has passed admission, without which no record is read.
         has_opened_records: Whether any reply, even a failure, now depends on the records.
     """
@@ -44,8 +54,7 @@ class Scope:
     settings: SiteFile
     request: Request
     clock: Callable[[], float] = time.time
-    ignored_rules: Collection[Rule] = ()
-    is_local: bool = False
+    purpose: Purpose | None = None
     is_admitted: bool = False
     has_opened_records: bool = False
 
@@ -80,11 +89,13 @@ class Scope:
                 Rule.POLICY_CHANGED,
                 f"the policy's digest is {policy.digest}, but the network approved {approved}",
             )
-        for refusal in find_refusals(
-            policy, self.spec, self.use, self.clock(), site.data_folder, job.destination
-        ):
-            if refusal.rule not in self.ignored_rules:
-                raise refusal
+        uses: list[JobKind] = ["evaluate", "train"] if self.purpose == "personalize" else [self.use]
+        for use in uses:
+            for each in find_refusals(
+                policy, self.spec, use, self.clock(), site.data_folder, job.destination
+            ):
+                if each.rule not in _WAIVED_RULES[self.purpose]:
+                    raise each
         if policy.task_datasets.get(self._task_digest) != site.dataset:
             raise PolicyRefusalError(Rule.DATASETS, "the task was mapped to another data set during the job")
         return policy

@@ -6,7 +6,7 @@ import re
 import resource
 import subprocess
 import sys
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -35,8 +35,9 @@ from tests.support.site_requests import build_request
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.messages import Meta
 from tier_local.rules import Rule
-from tier_local.site.permit import SitePolicy
+from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import resources
+from tier_local.site.policy.consent import open_ledger
 from tier_local.site.policy.egress import (
     LOG_FILE,
     EgressEvent,
@@ -444,19 +445,100 @@ def test_a_request_must_fit_its_job_and_task(hospital: Hospital, kind: Any, fiel
         hospital.admit(kind, **fields)
 
 
+def test_an_audit_needs_no_approval_and_gets_only_consenting_training_records(hospital: Hospital) -> None:
+    hospital.permit(tasks=[], privacy=PRIVACY_LIMITS).store(["withdrawn", "kept"])
+    permit = hospital.policy.admit(LocalWork("audit", hospital.spec))
+    withdrawn, kept = permit.read_raw()
+    with open_ledger(hospital.state) as ledger:
+        ledger.withdraw(ledger.hash_records([withdrawn]), 0)
+    assert permit.read_raw() == [kept]
+    assert refused_rule(permit._store.read_raw, "evaluate") is Rule.DATASETS
+    assert not hasattr(permit, "release")
+    assert not (hospital.state / LOG_FILE).exists()
+    for purpose in ("rehearse", "personalize"):
+        assert refused_rule(hospital.policy.admit, LocalWork(purpose, hospital.spec)) is Rule.TASKS
+
+
+@pytest.mark.parametrize(
+    ("purpose", "only_use"),
+    [("audit", "evaluate"), ("rehearse", "evaluate"), ("personalize", "evaluate"), ("personalize", "train")],
+)
+def test_local_work_obeys_the_uses_and_the_kill_switch(
+    hospital: Hospital, purpose: Any, only_use: str
+) -> None:
+    permit = hospital.policy.admit(request := LocalWork(purpose, hospital.spec))
+    hospital.permit(datasets=[{"folder": str(hospital.folder / "records"), "uses": [only_use]}])
+    assert refused_rule(hospital.policy.admit, request) is Rule.DATASETS
+    (hospital.permit().folder / "STOP").touch()
+    assert refused_rule(permit.read_raw) is Rule.KILL_SWITCH
+
+
+def test_records_can_be_found_for_a_withdrawal_without_a_policy(hospital: Hospital) -> None:
+    hospital.store(["a note"])
+    hospital.policy_file.unlink()
+    assert len(list(hospital.policy.admit(Inventory(hospital.folder / "records")).read_all())) == 2
+
+
+@cache
+def read_product() -> dict[str, str]:
+    """Return the source of every module of the product by its path, without `tier_local/` and `.py`."""
+    return {
+        str(file.relative_to(REPOSITORY).with_suffix("")).removeprefix("tier_local/"): file.read_text()
+        for package in ("collegium", "contracts", "deploy", "orchestrator", "tier_global", "tier_local")
+        for file in (REPOSITORY / package).rglob("*.py")
+    }
+
+
+READERS = {"data/records", "site/records"}
+# These read a file that the user names in the command, or the data of the user's simulation.
+USER_FILE_READERS = {
+    "tasks/check",
+    "kinds/language/public_init",
+    "hospital/cli",
+    "hospital/privacy_cli",
+    "deploy/consortium/baselines",
+    "deploy/consortium/consortium",
+    "deploy/demo/evaluation",
+    "deploy/demo/run",
+}
+# These write, delete or list a data set's files, or pass their names to a permit.
+FILE_MANAGERS = {
+    "cli/task",
+    "hospital/operations",
+    "provisioning/hospital",
+    "runners/hospital_checks",
+    "runners/sandbox_profiles",
+    "deploy/consortium/partition",
+    "deploy/consortium/simulation",
+}
+
+
 @pytest.mark.parametrize(
     ("pattern", "modules"),
     [
-        (r"Released\(|Permit\(|encode_(reply|failure)|publish_(chunks|adapter)|\.publish\(", {"permit"}),
-        (r"read_records|TRAINING_FILE|HELDOUT_FILE|TEST_FILE|RECORD_FILES", {"records"}),
-        (r"RecordStore\(", {"permit", "mechanisms"}),
-        (r"rehearse\(", {"permit", "dry_run"}),
-        (r"is_(admitted|local) ?=", {"permit"}),
+        (
+            r"\b(read_records\w*|count_lines|count_records|names_patients)\b(?!\(\))",
+            READERS | USER_FILE_READERS,
+        ),
+        (r"\b((TRAINING|HELDOUT|TEST)_FILE|RECORD_FILES)\b", READERS | USER_FILE_READERS | FILE_MANAGERS),
+        (r"\bRecordStore\b", {"site/records", "site/permit", "site/mechanisms"}),
+        (r"Released\(|Permit\(|\.is_admitted ?=|\bis_admitted=", {"site/permit"}),
+        (r"\bencode_(reply|failure)\b", {"messages", "site/permit"}),
+        (r"publish_chunks|transport\.publish\(", {"transfers", "site/permit", "server/participants"}),
+        (r"\bLocalWork\b", {"site/permit", "site/dry_run", "personalization", "hospital/operations"}),
+        (r"\bInventory\b", {"site/permit", "runners/hospital_checks", "hospital/operations"}),
     ],
 )
-def test_no_site_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:
-    files = (REPOSITORY / "tier_local" / "site").rglob("*.py")
-    assert {file.stem for file in files if re.search(pattern, file.read_text())} == modules
+def test_no_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:
+    found = {name for name, source in read_product().items() if re.search(pattern, source)}
+    assert found, "the pattern is out of date"
+    assert found <= modules
+
+
+def test_no_site_code_publishes_a_file_itself() -> None:
+    assert not [
+        name for name, text in read_product().items() if name.startswith("site/") and ".publish(" in text
+    ]
 
 
 # Memory
