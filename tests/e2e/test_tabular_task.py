@@ -65,7 +65,7 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
 def check_statistics(hub: LocalHub, spec_digest: str) -> None:
     hub.run_command("models", "add-template", "--draft", str(hub.layout.task))
     command = [BIN / "collegium", "node", "statistics", spec_digest]
-    hub.commands.run("statistics", [*command, "--config", hub.layout.node_settings("north")], timeout_s=600)
+    hub.supervisor.run("statistics", [*command, "--config", hub.layout.node_settings("north")], timeout_s=600)
     (reported,) = hub.client.statistics(spec_digest)
     assert (reported.statistics.sites, reported.statistics.labels) == (2, {"no": 360, "yes": 240})
 

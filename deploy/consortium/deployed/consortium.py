@@ -101,7 +101,7 @@ class DeployedConsortium:
         with show_step(self.console, "Creating the task and collecting the networks' approvals"):
             with council_approval(layout, CreateTask(terms=terms)):
                 task = int(hub.run_command("submit", str(built.folder), "--wait")["task"])
-            approve_task(hub.commands, layout, self.hosts, self.nodes, task)
+            approve_task(hub, self.consortium.networks, self.hosts, task)
             if terms.has_money:
                 hub.supervisor.wait_for(
                     lambda: len(hub.client.task(task).approved) == len(self.nodes),

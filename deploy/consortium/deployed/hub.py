@@ -12,7 +12,6 @@ from collegium.chain.errors import ChainError
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.supervisor import SignalWaiter
-from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.council import THRESHOLD, create_council, start_council
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS
 from deploy.consortium.deployed.services import (
@@ -47,7 +46,6 @@ class LocalHub:
     def __init__(self, layout: RunLayout, addresses: HubAddresses) -> None:
         self.layout = layout
         self.addresses = addresses
-        self.commands = CommandRunner(layout.logs, common_environment())
         self.supervisor = Supervisor(layout.logs, common_environment())
 
     @cached_property
@@ -116,7 +114,7 @@ class LocalHub:
         Raises:
             ConsortiumError: The command failed or timed out.
         """
-        envelope = self.commands.run(
+        envelope = self.supervisor.run(
             "collegium-" + arguments[0],
             [BIN / "collegium", *arguments, "--json"],
             timeout_s=COMMAND_TIMEOUT_S,
@@ -149,14 +147,13 @@ class LocalHub:
 
     def serve(self, signals: SignalWaiter) -> None:
         """Block until a stop signal arrives, or raise ``DaemonExitedError`` if a daemon exits."""
-        self.commands.close()
+        self.supervisor.warm_process.close()
         while not signals.should_stop:
             self.supervisor.check()
             signals.wait()
 
     def close(self) -> None:
         """Stop every daemon, and any running command."""
-        self.commands.close()
         self.supervisor.stop()
 
     def _start_chain(self) -> None:

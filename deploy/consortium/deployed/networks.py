@@ -1,17 +1,15 @@
 """The run's hospital networks: their nodes' settings and processes, and their approval of the task."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
 from deploy.consortium.consortium import Consortium
-from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, Hosts
 from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
-from deploy.consortium.layout import RunLayout
 from deploy.node.setup import NodeOptions
 from tier_global.node.config import NodeConfig
 
@@ -87,28 +85,18 @@ def start_nodes(hub: LocalHub, network_names: Sequence[str], hosts: Hosts) -> No
     )
 
 
-def approve_task(
-    commands: CommandRunner, layout: RunLayout, hosts: Hosts, nodes: Sequence[NetworkNode], task: int
-) -> None:
-    """Make each node sign its approval of a task and submit it to the hub.
-
-    Args:
-        commands: Runs ``collegium node approve``.
-        layout: The run's paths.
-        hosts: Where the networks run.
-        nodes: The approving nodes.
-        task: The task's number.
-    """
-    for node in nodes:
-        commands.run(
-            f"node-approve-{node.name}",
+def approve_task(hub: LocalHub, network_names: Iterable[str], hosts: Hosts, task: int) -> None:
+    """Make each network's node sign its approval of a task and submit it to the hub."""
+    for name in network_names:
+        hub.supervisor.run(
+            f"node-approve-{name}",
             [
                 # The doctor's trial would take as long as a round, because all hospitals share this machine.
                 *(BIN / "collegium", "node", "approve", "--yes", "--no-doctor"),
-                *("--config", layout.node_settings(node.name), "--task", str(task)),
+                *("--config", hub.layout.node_settings(name), "--task", str(task)),
             ],
             timeout_s=READY_TIMEOUT_S,
-            host=hosts.network(node.name),
+            host=hosts.network(name),
         )
 
 

@@ -1,10 +1,12 @@
-"""Starting, watching and stopping the run's daemons.
+"""Starting, watching and stopping the run's daemons, and running its short-lived commands.
 
 Each daemon has its own log, and none is restarted. The daemons' descendants are cleaned up by the run's
 ``ProcessTree`` (``collegium.system.processes``).
 """
 
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -14,11 +16,13 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
 from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from collegium.system.supervisor import Child, Isolation, Program, stop_children
+from collegium.system.warm_process import WarmProcess
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 
 POLL_S = 0.25
 STOP_GRACE_S = 10.0
 TAIL_LINES = 15
+_COLLEGIUM = str(Path(sys.executable).with_name("collegium"))
 
 
 class ConsortiumError(CommandError):
@@ -37,17 +41,18 @@ class DaemonExitedError(ConsortiumError):
 
 
 class Supervisor:
-    """The daemons of one run.
+    """The daemons and commands of one run.
 
     Args:
-        log_folder: Receives one log file per daemon.
-        environment: The base environment of every daemon.
+        log_folder: Receives one log file per daemon or command name.
+        environment: The base environment of every process.
     """
 
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
         self._log_folder = log_folder
         self._environment = dict(environment)
         self._daemons: list[Child] = []
+        self.warm_process = WarmProcess()
 
     def launch(
         self,
@@ -74,6 +79,46 @@ class Supervisor:
             stop_grace_s=STOP_GRACE_S,
         )
         self._daemons.append(Child(program))
+
+    def run(
+        self,
+        name: str,
+        command: Sequence[str | Path],
+        *,
+        timeout_s: float,
+        environment: Mapping[str, str] | None = None,
+        host: Host = THIS_MACHINE,
+        secret_output: bool = False,
+    ) -> str:
+        """Run a command to completion, append its output to ``NAME.log``, and return its stdout.
+
+        `collegium` commands for this machine take turns in one process, which imports libraries only once.
+
+        Args:
+            name: Names the log file, and the command in error messages.
+            command: The command line.
+            timeout_s: The command is killed after this time.
+            environment: Variables to add to the base environment.
+            host: Where to run it.
+            secret_output: Whether to keep stdout out of the log.
+
+        Raises:
+            ConsortiumError: The command timed out, or failed; the message then includes the end of its log.
+        """
+        log_file = self._log_file(name)
+        try:
+            exit_code, stdout = self._execute(
+                host.command(command), self._environment | dict(environment or {}), log_file, timeout_s
+            )
+        except subprocess.TimeoutExpired as error:
+            raise ConsortiumTimeoutError(
+                f"{name} timed out after {timeout_s:.0f} s; see {log_file}"
+            ) from error
+        with log_file.open("ab") as log:
+            log.write(b"" if secret_output else stdout)
+        if exit_code != 0:
+            raise ConsortiumError(f"{name} failed with exit code {exit_code}; {self._quote_log(name)}")
+        return stdout.decode()
 
     def wait_for(
         self, condition: Callable[[], bool], description: str, timeout_s: float, *, poll_s: float = POLL_S
@@ -104,20 +149,43 @@ class Supervisor:
         for daemon in self._daemons:
             exit_code = daemon.process.poll()
             if exit_code is not None:
-                log_file = self._log_file(daemon.program.name)
-                raise DaemonExitedError(
-                    f"{daemon.program.name} exited with code {exit_code}; last lines of {log_file}:\n"
-                    + tail(log_file)
-                )
+                name = daemon.program.name
+                raise DaemonExitedError(f"{name} exited with code {exit_code}; {self._quote_log(name)}")
 
     def processes(self) -> Mapping[str, int]:
         """Return each daemon's process id, by name."""
         return {daemon.program.name: daemon.process.pid for daemon in self._daemons}
 
     def stop(self) -> None:
-        """Stop all daemons in reverse order: SIGTERM, then SIGKILL after a grace period."""
+        """Kill the commands' shared process, and stop the daemons in reverse order: SIGTERM, then SIGKILL."""
+        self.warm_process.close()
         stop_children(self._daemons[::-1])
         self._daemons.clear()
+
+    def _execute(
+        self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
+    ) -> tuple[int, bytes]:
+        """Return a command's exit code and stdout, or raise ``subprocess.TimeoutExpired``."""
+        if command[0] == _COLLEGIUM:
+            exit_code, stdout = self.warm_process.run(
+                "collegium.cli.main:main", command[1:], environment, log_file, timeout_s
+            )
+            return exit_code, stdout.encode()
+        with log_file.open("ab") as log:
+            result = subprocess.run(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=environment,
+                timeout=timeout_s,
+                check=False,
+            )
+        return result.returncode, result.stdout
+
+    def _quote_log(self, name: str) -> str:
+        lines = self._log_file(name).read_text(errors="replace").splitlines()[-TAIL_LINES:]
+        return f"last lines of {self._log_file(name)}:\n" + "\n".join(lines)
 
     def _log_file(self, name: str) -> Path:
         return self._log_folder / f"{name}.log"
@@ -135,8 +203,3 @@ def contain_processes() -> Iterator[None]:
             del os.environ[MARK_VARIABLE]
             if outer_mark is not None:
                 os.environ[MARK_VARIABLE] = outer_mark
-
-
-def tail(log_file: Path, lines: int = TAIL_LINES) -> str:
-    """Return the last lines of a log file."""
-    return "\n".join(log_file.read_text(errors="replace").splitlines()[-lines:])

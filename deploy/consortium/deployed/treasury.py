@@ -35,7 +35,7 @@ def fund_task(hub: LocalHub, task: int, nodes: Sequence[NetworkNode]) -> None:
     """
     deposit = ["deposit", *(f"--node={node.address}" for node in nodes)]
     for payment in (["fund", "--amount", str(POOL)], deposit):
-        hub.commands.run(
+        hub.supervisor.run(
             "treasury",
             [
                 BIN / "collegium",

@@ -4,14 +4,13 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
 
-from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.deployed.supervisor import (
@@ -84,19 +83,19 @@ def test_waiting_has_a_deadline(tmp_path: Path, supervisor: Supervisor) -> None:
 
 
 def test_a_failed_command_shows_the_end_of_its_log(tmp_path: Path) -> None:
-    commands = CommandRunner(tmp_path, {})
+    commands = Supervisor(tmp_path, {})
     with pytest.raises(ConsortiumError, match=r"exit code 3; (.|\n)*the disk is full"):
         commands.run("migrate", FAILING, timeout_s=10)
 
 
 def test_command_is_killed_at_its_timeout(tmp_path: Path) -> None:
-    commands = CommandRunner(tmp_path, {})
+    commands = Supervisor(tmp_path, {})
     with pytest.raises(ConsortiumTimeoutError, match="sleeper"):
         commands.run("sleeper", SLEEPER, timeout_s=0.5)
 
 
 def test_command_gets_its_environment_and_returns_its_output(tmp_path: Path) -> None:
-    commands = CommandRunner(tmp_path, {"COLOUR": "red", "SIZE": "1"})
+    commands = Supervisor(tmp_path, {"COLOUR": "red", "SIZE": "1"})
     code = "import json, os; print(json.dumps([os.environ['COLOUR'], os.environ['SIZE']]))"
     output = commands.run(
         "printer", [sys.executable, "-c", code], timeout_s=10, environment={"COLOUR": "blue"}
@@ -116,7 +115,7 @@ def test_daemons_and_commands_run_on_their_host(tmp_path: Path, supervisor: Supe
         timeout_s=10,
         host=elsewhere,
     )
-    output = CommandRunner(tmp_path, {"PATH": "/usr/bin"}).run(
+    output = Supervisor(tmp_path, {"PATH": "/usr/bin"}).run(
         "printer", ["sh", "-c", "echo $PLACE"], timeout_s=10, host=elsewhere
     )
     assert output == "elsewhere\n"
@@ -137,7 +136,9 @@ def test_warm_commands_share_a_process_until_one_times_out(tmp_path: Path) -> No
     def started() -> set[psutil.Process]:
         return set(psutil.Process().children()) - others
 
-    with closing(CommandRunner(tmp_path, os.environ)) as commands:
+    commands = Supervisor(tmp_path, os.environ)
+    with ExitStack() as stack:
+        stack.callback(commands.stop)
         version = commands.run("version", [collegium, "--version"], timeout_s=120, secret_output=True)
         assert version.startswith("collegium")
         (process,) = started()

@@ -2,11 +2,12 @@
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from collegium.system.settings_file import render_toml
 from deploy.consortium.deployed.hosts import Host, Hosts
-from deploy.consortium.deployed.networks import InnerMode, NetworkNode, approve_task, build_node_options
+from deploy.consortium.deployed.networks import InnerMode, approve_task, build_node_options
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.layout import RunLayout
 from deploy.demo.cli import approve_at_all_hospitals
@@ -32,9 +33,9 @@ class CommandsDouble:
 
 def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
     commands, layout = CommandsDouble(), RunLayout(tmp_path)
-    nodes = [NetworkNode(name, "0x", 1) for name in ("one", "two")]
+    hub = SimpleNamespace(supervisor=commands, layout=layout)
     hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
-    approve_task(commands, layout, hosts, nodes, 1)  # type: ignore[arg-type]
+    approve_task(hub, ["one", "two"], hosts, 1)  # type: ignore[arg-type]
     configs = [ran[ran.index("--config") + 1] for ran in commands.ran]
     assert configs == [str(layout.network(name) / "node.toml") for name in ("one", "two")]
     assert [ran[:2] == ["on", "two"] for ran in commands.ran] == [False, True]
