@@ -255,33 +255,25 @@ class DemoRun:
         audit: AuditReport | None,
         seconds_total: float,
     ) -> RunReport:
-        nodes = running.nodes
-        network_by_node = {node.address: node.name for node in nodes}
-        backends = self._options.inner_backends
-        poisoned = next((node for node in nodes if backends.get(node.name) == POISONING_BACKEND), None)
-        points = {node.address: 0 for node in nodes}
+        names, backends = running.nodes, self._options.inner_backends
+        poisoned = next((node for node in names if backends.get(names[node]) == POISONING_BACKEND), None)
+        points = dict.fromkeys(names, 0)
         for resource in rounds:
             for earned in resource.points:
                 points[earned.node] += earned.points
         return RunReport(
             profile=self._profile.name,
             seed=self._options.seed,
-            poisoned_network=poisoned.name if poisoned else None,
+            poisoned_network=names[poisoned] if poisoned else None,
             relaxed_rules=tuple(running.consortium.list_relaxed_rules()),
             # Samples hold the user's records, which must not be saved.
             test_set=test_set.model_copy(update={"samples": ()}),
             rounds=tuple(
-                build_round_report(
-                    resource,
-                    network_by_node,
-                    poisoned.address if poisoned else None,
-                    self._layout.coordinator_journal,
-                )
-                for resource in rounds
+                build_round_report(each, names, poisoned, self._layout.coordinator_journal) for each in rounds
             ),
             points=points,
             money=money,
-            networks=network_by_node,
+            networks=names,
             verified=verification_error is None,
             verification_error=verification_error,
             audit=audit,

@@ -21,15 +21,14 @@ from contracts.protocol.settlement import Standing, is_stagnant
 from contracts.task.parent import read_parent
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.deployed.council import council_approval
-from deploy.consortium.deployed.enrolment import enrol_networks
 from deploy.consortium.deployed.federations import start_hospitals
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
 from deploy.consortium.deployed.networks import (
     InnerMode,
-    NetworkNode,
     approve_task,
     build_node_options,
+    enrol_networks,
     start_nodes,
 )
 from deploy.consortium.deployed.progress import RoundWatcher, show_step
@@ -50,7 +49,8 @@ class DeployedConsortium:
 
     consortium: Consortium
     hub: LocalHub
-    nodes: list[NetworkNode]
+    nodes: Mapping[str, str]
+    """The networks' names, by node address."""
     hosts: Hosts
     console: Console
 
@@ -131,7 +131,7 @@ class DeployedConsortium:
                 return
 
     def _read_result(self, closed: RoundResponse) -> RoundResult:
-        names = {node.address: node.name for node in self.nodes}
+        names = self.nodes
         digest = closed.aggregate_digest or closed.parent_digest
         with TemporaryDirectory(dir=self.hub.layout.folder) as folder:
             self.hub.client.download(digest, file := Path(folder, digest))

@@ -1,17 +1,24 @@
-"""The run's hospital networks: their nodes' settings and processes, and their approval of the task."""
+"""The nodes of the run's networks: their settings, enrolment and processes, and their approval of a task."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from pathlib import Path
 
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Admit
+from contracts.protocol.invite import Invite
 from deploy.consortium.consortium import Consortium
+from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, Hosts
-from deploy.consortium.deployed.hub import LocalHub
+from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
-from deploy.node.setup import NodeOptions
+from deploy.consortium.layout import RunLayout
+from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
+from tier_global.keys import create_key
 from tier_global.node.config import NodeConfig
+
+INVITE_TTL_S = 3_600
 
 
 class InnerMode(StrEnum):
@@ -21,15 +28,6 @@ class InnerMode(StrEnum):
     """At the node, without NVFlare. Only for tests that are not about the inner tier."""
     DEPLOYED = "deployed"
     """In a provisioned NVFlare federation per network, which stays up between rounds."""
-
-
-@dataclass(frozen=True)
-class NetworkNode:
-    """An enrolled network: its name, its node's address and its enrolment number."""
-
-    name: str
-    address: str
-    enrolment: int
 
 
 def build_node_options(
@@ -61,6 +59,47 @@ def build_node_options(
         )
         for name in consortium.networks
     }
+
+
+def enrol_networks(hub: LocalHub, node_options: Mapping[str, NodeOptions]) -> dict[str, str]:
+    """Enrol the run's networks, and return their names by node address once they are admitted on chain.
+
+    For each network, creates an invite, writes the node's keys and settings, and approves the enrolment as
+    the hub's admin. Then has the simulated council sign the admissions.
+
+    Args:
+        hub: The running hub.
+        node_options: Each node's settings, by network name.
+
+    Raises:
+        CommandError: A node cannot be set up, or is not admitted in time.
+        HubError: The hub is unreachable or rejects a request.
+    """
+    layout, addresses = hub.layout, hub.addresses
+    # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
+    trusted = layout.hub_ca if addresses.has_proxy else layout.superlink_certificate
+    _create_ordered_keys(layout, node_options)
+    nodes, admissions = {}, []
+    for group, name in enumerate(node_options, start=1):
+        invite = Invite(
+            network=name,
+            secret=hub.client.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
+            hub_url=addresses.hub_url,
+            hub_ca=trusted.read_text(),
+            deployment=Deployment.parse(layout.deployment.read_bytes()),
+        )
+        summary = set_up_node(layout.network(name), invite, node_options[name], None)
+        nodes[summary.address] = name
+        hub.client.approve_enrolment(summary.enrolment, summary.check_number)
+        # The council takes the addresses from the networks, and does not trust the hub for them.
+        admissions.append(Admit(node=summary.address, signer=summary.address, group=group))
+    with council_approval(layout, *admissions):
+        hub.supervisor.wait_for(
+            lambda: {node.node for node in hub.client.nodes()} == set(nodes),
+            "the council to admit the nodes",
+            COMMAND_TIMEOUT_S,
+        )
+    return nodes
 
 
 def start_nodes(hub: LocalHub, network_names: Sequence[str], hosts: Hosts) -> None:
@@ -105,3 +144,14 @@ def _build_network_table(consortium: Consortium, name: str, inner: InnerMode) ->
         return consortium.networks[name].model_dump(mode="json", exclude_none=True)
     policies = consortium.read_policies(name)
     return {"sites": [{"name": site, "policy_digest": policy.digest} for site, policy in policies.items()]}
+
+
+def _create_ordered_keys(layout: RunLayout, networks: Collection[str]) -> None:
+    """Create random node keys whose addresses are in the order of the networks' names.
+
+    Aggregation sums in the order of the addresses, so any other order could change a model's last bits.
+    """
+    files = [layout.network(name) / f"{KEY_FILE}.new" for name in networks]
+    addresses = {file: int(create_key(file).address, 16) for file in files}
+    for name, file in zip(sorted(networks), sorted(files, key=addresses.__getitem__), strict=True):
+        file.rename(layout.network(name) / KEY_FILE)

@@ -1,13 +1,12 @@
 """The treasury for ``--money``: a funder pays the reward pool and the collaterals in test tokens."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
 from pydantic import BaseModel
 
 from collegium.client.api import Client
 from contracts.api.tasks import TreasuryResponse
 from deploy.consortium.deployed.hub import LocalHub
-from deploy.consortium.deployed.networks import NetworkNode
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
 from deploy.consortium.deployed.supervisor import ConsortiumError
 
@@ -27,13 +26,13 @@ class MoneyReport(BaseModel, frozen=True):
     refunded: int
 
 
-def fund_task(hub: LocalHub, task: int, nodes: Sequence[NetworkNode]) -> None:
+def fund_task(hub: LocalHub, task: int, nodes: Iterable[str]) -> None:
     """Pay a task's reward pool and each node's collateral into the treasury, from the run's funder account.
 
     The pool is paid first, because the collaterals let the task start, and the pool then accepts no more
     money.
     """
-    deposit = ["deposit", *(f"--node={node.address}" for node in nodes)]
+    deposit = ["deposit", *(f"--node={node}" for node in nodes)]
     for payment in (["fund", "--amount", str(POOL)], deposit):
         hub.supervisor.run(
             "treasury",
