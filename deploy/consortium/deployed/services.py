@@ -6,8 +6,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.chain.safe_web3 import Account
 from collegium.system.files import write_private
+from contracts.protocol.signatures import derive_address, new_private_key
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.layout import RunLayout, write_json
@@ -109,7 +109,6 @@ def hub_environment(layout: RunLayout) -> dict[str, str]:
 
 def create_account(key_file: Path) -> str:
     """Create an account, write its private key to ``key_file``, and return its address."""
-    account = Account.create()
     key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_private(key_file, "0x" + bytes(account.key).hex())
-    return str(account.address)
+    write_private(key_file, key := new_private_key())
+    return derive_address(key)

@@ -5,8 +5,7 @@ from pathlib import Path
 from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Cancel, GovernanceAction, Pause
-from deploy.consortium.deployed.council import council_approval
-from deploy.consortium.deployed.council_member import is_approved
+from deploy.consortium.deployed.council import council_approval, is_approved
 from deploy.consortium.layout import RunLayout
 
 CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors", "settlement", "randomness")
