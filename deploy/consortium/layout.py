@@ -1,7 +1,6 @@
 """The files and folders of a consortium on this machine."""
 
 import json
-from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.cli.output import CommandError
@@ -13,131 +12,59 @@ MIN_PHASE_S = 10
 """The shortest phase that the local chain's contracts allow."""
 
 
-@dataclass(frozen=True)
 class RunLayout:
     """The paths inside one run's folder."""
 
-    folder: Path
-
-    @property
-    def marker(self) -> Path:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.marker = folder / ".collegium-run"
         """The file that marks a folder as created by the demo, so that the next run may delete it."""
-        return self.folder / ".collegium-run"
-
-    @property
-    def logs(self) -> Path:
+        self.logs = folder / "logs"
         """The folder with one log file per daemon and command."""
-        return self.folder / "logs"
-
-    @property
-    def hub(self) -> Path:
+        self.hub = folder / "hub"
         """The folder that ``collegium hub init`` fills."""
-        return self.folder / "hub"
-
-    @property
-    def hub_settings(self) -> Path:
+        self.hub_settings = self.hub / "hub.toml"
         """The hub's settings file."""
-        return self.hub / "hub.toml"
-
-    @property
-    def keys(self) -> Path:
+        self.keys = self.hub / "keys"
         """The folder of the hub's private keys."""
-        return self.hub / "keys"
-
-    @property
-    def tokens(self) -> Path:
+        self.tokens = self.hub / "tokens"
         """The folder of the hub's API tokens, one file per role."""
-        return self.hub / "tokens"
-
-    @property
-    def chain_state(self) -> Path:
+        self.chain_state = folder / "chain" / "state.json"
         """The file in which Anvil, the local Ethereum chain, saves its state."""
-        return self.folder / "chain" / "state.json"
-
-    @property
-    def chain_history(self) -> Path:
+        self.chain_history = folder / "chain" / "history"
         """The folder in which Anvil, the local chain, caches old states; it is useless after a restart."""
-        return self.folder / "chain" / "history"
-
-    @property
-    def deployment(self) -> Path:
+        self.deployment = self.hub / "deployment.json"
         """The JSON file with the contracts' addresses."""
-        return self.hub / "deployment.json"
-
-    @property
-    def database(self) -> Path:
+        self.database = self.hub / "database" / "hub.sqlite3"
         """The hub's SQLite database."""
-        return self.hub / "database" / "hub.sqlite3"
-
-    @property
-    def artifacts(self) -> Path:
+        self.artifacts = self.hub / "artifacts"
         """The hub's artifact store."""
-        return self.hub / "artifacts"
-
-    @property
-    def coordinator_journal(self) -> Path:
+        self.coordinator_journal = self.hub / "journal.jsonl"
         """The round coordinator's record of timings and traffic."""
-        return self.hub / "journal.jsonl"
-
-    @property
-    def hub_ca(self) -> Path:
+        self.hub_ca = self.hub / "tls" / "ca.pem"
         """The certificate of the hub's private CA, which issues the proxy's certificate."""
-        return self.hub / "tls" / "ca.pem"
-
-    @property
-    def superlink_certificate(self) -> Path:
+        self.superlink_certificate = self.hub / "tls" / "superlink.pem"
         """The SuperLink's self-signed certificate."""
-        return self.hub / "tls" / "superlink.pem"
-
-    @property
-    def ports(self) -> Path:
+        self.ports = folder / "ports.json"
         """The JSON file with the ports of the chain and the hub, saved for ``collegium demo --reopen``."""
-        return self.folder / "ports.json"
-
-    @property
-    def learning_curve(self) -> Path:
+        self.learning_curve = folder / "learning-curve.png"
         """The plot of the test metric after each round."""
-        return self.folder / "learning-curve.png"
-
-    @property
-    def data(self) -> Path:
+        self.data = folder / "data"
         """The folder of the hospitals' records and the test set."""
-        return self.folder / "data"
-
-    @property
-    def test_records(self) -> Path:
+        self.test_records = self.data / "test.jsonl"
         """The JSONL file of the test set, which no hospital holds."""
-        return self.data / "test.jsonl"
-
-    @property
-    def task(self) -> Path:
+        self.task = folder / "task"
         """The folder of the task's spec, terms and initial adapter."""
-        return self.folder / "task"
-
-    @property
-    def result(self) -> Path:
+        self.result = folder / "adapter"
         """The folder of the final adapter, in PEFT format."""
-        return self.folder / "adapter"
-
-    @property
-    def report(self) -> Path:
+        self.report = folder / "report.json"
         """The run's report; it exists once the run has finished."""
-        return self.folder / "report.json"
-
-    @property
-    def approved_actions(self) -> Path:
+        self.approved_actions = folder / "council" / "approved-actions.json"
         """The JSON file that lists the governance actions that the simulated council may currently sign."""
-        return self.folder / "council" / "approved-actions.json"
-
-    @property
-    def pinned_council(self) -> Path:
+        self.pinned_council = folder / "council" / "signers.txt"
         """The file with the council members' addresses, for ``collegium verify --signers``."""
-        return self.folder / "council" / "signers.txt"
-
-    @property
-    def funder_key(self) -> Path:
+        self.funder_key = folder / "funder" / "key"
         """The key file of the account that funds the demo's rewards with test tokens."""
-        return self.folder / "funder" / "key"
 
     def policy_file(self, network: str, hospital: str) -> Path:
         """Return the file of a hospital's policy."""
@@ -169,7 +96,6 @@ class RunLayout:
 
     def make(self) -> None:
         """Create the daemons' folders. Those for keys, tokens and logs are accessible only to their owner."""
-        self.folder.mkdir(parents=True, exist_ok=True)
         for folder in (self.chain_state.parent, self.hub):
             folder.mkdir(parents=True, exist_ok=True)
         # Logs are private too, in case a daemon logs something sensitive.
