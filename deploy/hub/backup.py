@@ -1,6 +1,5 @@
 """``collegium hub backup``: copy a running hub's data to one folder and its keys to another."""
 
-import hashlib
 import shutil
 import time
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from collegium.cli.output import bad_input
 from collegium.system.files import PARTIAL_PREFIX, sync_folder
 from collegium.system.privileges import create_folders, require_root_only
 from collegium.web.errors import NotFoundError
+from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment, raise_for_other_version
 from deploy.hub import steps
 from deploy.hub.certificates import key_path
@@ -61,7 +61,7 @@ class BackupManifest(BaseModel):
             raise bad_input(
                 f"{folder} is not a backup: give a folder created by `hub backup --out`", "no_backup"
             ) from None
-        if _sha256(folder / backup.database) != backup.database_sha256:
+        if file_digest(folder / backup.database) != f"0x{backup.database_sha256}":
             raise bad_input(f"{folder / backup.database} is damaged: use another backup", "damaged_backup")
         return backup
 
@@ -104,7 +104,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
                 damaged.append(digest)
             except NotFoundError:
                 continue  # garbage-collected meanwhile, so nothing refers to it
-        facts = {"database": database.name, "database_sha256": _sha256(database)}
+        facts = {"database": database.name, "database_sha256": file_digest(database).removeprefix("0x")}
         backup = BackupManifest.model_validate(
             {"time_unix_s": time_unix_s, "revision": revision, "deployment": settings.deployment()}
             | {"artifacts": saved, "damaged": damaged, **facts}
@@ -186,8 +186,3 @@ def _atomic_folder(out: Path) -> Iterator[Path]:
         sync_folder(out.parent)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-
-
-def _sha256(file: Path) -> str:
-    with file.open("rb") as opened:
-        return hashlib.file_digest(opened, "sha256").hexdigest()

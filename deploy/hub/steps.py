@@ -48,8 +48,9 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
         text: Its content.
         settings: The same settings, parsed.
     """
-    for name in _ensure_users(settings):
-        yield f"the user {name}"
+    for suffix in (HUB, SUPERLINK, PROXY):
+        if settings.user is not None and ensure_system_user(name := settings.user + suffix):
+            yield f"the user {name}"
     if not config.exists():
         if settings.user is None:
             install_file(config, text, PRIVATE_MODE)
@@ -228,9 +229,3 @@ def ensure_contracts(
                 audit_local_operation(settings, "deploy_contracts")
         yield f"the deployment file, of which each council member should keep a copy: {file}"
     plan_file.unlink(missing_ok=True)
-
-
-def _ensure_users(settings: Settings) -> list[str]:
-    """Create the missing system users and return their names."""
-    names = [] if settings.user is None else [settings.user + suffix for suffix in (HUB, SUPERLINK, PROXY)]
-    return [name for name in names if ensure_system_user(name)]
