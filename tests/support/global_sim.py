@@ -52,6 +52,7 @@ from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
 from tier_global.coordinator.mailbox import Delivery
+from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase, StoredVote
 from tier_global.node.inner import EvaluationResult, TrainingResult
@@ -226,7 +227,7 @@ class SimRound:
     def _scores(self) -> settlement.Reveals:
         return {node: reveal.scores_micronats for node, reveal in self.reveals.items()}
 
-    # ChainView
+    # JsonRpcChainView
 
     def round(self, task: int, round_number: int) -> RoundView:
         if round_number in self.earlier:
@@ -606,19 +607,6 @@ class SimJournal:
         self.entries.append(entry)
 
 
-class SimNodeIdCache:
-    """An in-memory node id cache that survives coordinator restarts."""
-
-    def __init__(self) -> None:
-        self.nodes_by_connection: dict[int, str] = {}
-
-    def read(self) -> dict[int, str]:
-        return dict(self.nodes_by_connection)
-
-    def write(self, nodes_by_connection: Mapping[int, str]) -> None:
-        self.nodes_by_connection = dict(nodes_by_connection)
-
-
 class CoordinatorKilled(BaseException):
     """The coordinator's process is killed in this tick."""
 
@@ -650,7 +638,7 @@ class Sim:
         self.registered_only = False
         self._next_connection = nodes + 1
         self.journal = SimJournal()
-        self.node_id_cache = SimNodeIdCache()
+        self.node_id_cache = NodeIdCache(folder / "connections.json")
         self.ticks = 0
         self.kill_coordinator_at: set[int] = set()
         self.mailbox = SimMailbox(self)

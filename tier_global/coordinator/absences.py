@@ -11,7 +11,7 @@ from collegium.system.clock import Clock
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
-from tier_global.rounds.hub_client import Hub, NodeAbsence
+from tier_global.rounds.hub_client import HttpHub, NodeAbsence
 
 REPORT_INTERVAL_S = 15.0
 """Delay before the first report of a phase, and minimum time between reports."""
@@ -22,7 +22,7 @@ log = logging.getLogger("collegium.coordinator")
 class AbsenceReporter:
     """Tracks and reports why nodes are absent in the current phase of a round."""
 
-    def __init__(self, hub: Hub, clock: Clock) -> None:
+    def __init__(self, hub: HttpHub, clock: Clock) -> None:
         self._hub = hub
         self._clock = clock
         self._reasons: dict[tuple[str, Phase], AbsenceReason] = {}

@@ -13,7 +13,7 @@ from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.protocol.phase import Phase
 from tier_global.errors import AggregateMismatchError
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
-from tier_global.rounds.hub_client import Hub
+from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.scoring import write_next_parent
 
 _MAX_BACKOFF_S = 20.0
@@ -30,7 +30,7 @@ class AggregatePublisher:
         clock: Time source for the retry backoff.
     """
 
-    def __init__(self, hub: Hub, folder: Path, clock: Clock) -> None:
+    def __init__(self, hub: HttpHub, folder: Path, clock: Clock) -> None:
         self._hub = hub
         self._failures = Backoff[None](clock)
         self._files = RoundFiles(folder, hub)

@@ -7,7 +7,7 @@ from collegium.system.clock import Clock
 from collegium.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.traffic import Communication
-from tier_global.rounds.hub_client import Hub
+from tier_global.rounds.hub_client import HttpHub
 
 log = logging.getLogger("collegium.coordinator")
 
@@ -15,7 +15,7 @@ log = logging.getLogger("collegium.coordinator")
 class CommunicationReporter:
     """Reports each node's latest byte counts for one round."""
 
-    def __init__(self, hub: Hub, clock: Clock) -> None:
+    def __init__(self, hub: HttpHub, clock: Clock) -> None:
         self._hub = hub
         self._failures = Backoff[None](clock)
         self._latest: dict[str, Communication] = {}

@@ -10,7 +10,7 @@ has indexed the same phase.
 
 The hub normally opens sealed proposals itself. The coordinator steps in only after a grace period.
 
-Nodes are reached through ``Mailbox``, the hub through ``Hub`` and time through ``Clock``.
+Nodes are reached through ``Mailbox``, the hub through ``HttpHub`` and time through ``Clock``.
 """
 
 import logging
@@ -48,7 +48,7 @@ from tier_global.rounds.exchange import (
     WorkRequest,
     get_sender,
 )
-from tier_global.rounds.hub_client import Hub
+from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 TICK_S = 0.25
@@ -122,7 +122,7 @@ class Coordinator:
         task: int,
         round_number: int,
         *,
-        hub: Hub,
+        hub: HttpHub,
         mailbox: Mailbox,
         domain: Domain,
         clock: Clock,

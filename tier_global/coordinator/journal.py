@@ -4,7 +4,6 @@ import json
 import logging
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Protocol
 
 log = logging.getLogger("collegium.coordinator")
 
@@ -27,31 +26,19 @@ class JournalEntry:
     node_seconds: dict[str, float]
 
 
-class Journal(Protocol):
-    """Destination for journal entries."""
+class Journal:
+    """Journal in a JSONL file, if one is given. Write errors are logged and never fail the round."""
 
-    def write(self, entry: JournalEntry) -> None:
-        """Append one entry to the round coordinator's timing log."""
-
-
-class JournalFile:
-    """Journal in a JSONL file. Write errors are logged and never fail the round."""
-
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path | None) -> None:
         self._path = path
 
     def write(self, entry: JournalEntry) -> None:
         """Append an entry to the round coordinator's timing log as one JSON line; only log I/O errors."""
+        if self._path is None:
+            return
         line = json.dumps(asdict(entry)) + "\n"
         try:
             with self._path.open("a", encoding="utf-8") as file:
                 file.write(line)
         except OSError as error:
             log.warning("the journal cannot be written: %s", error)
-
-
-class NoJournal:
-    """Journal that discards all entries."""
-
-    def write(self, entry: JournalEntry) -> None:
-        """Discard the entry; this stands in for the coordinator's timing log when none is configured."""

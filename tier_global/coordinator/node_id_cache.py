@@ -8,25 +8,14 @@ import json
 import logging
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Protocol
 
 from collegium.system.files import atomic_write
 
 log = logging.getLogger("collegium.coordinator")
 
 
-class NodeIdCache(Protocol):
-    """Mapping from connection to node address that outlives a coordinator."""
-
-    def read(self) -> dict[int, str]:
-        """Return the node addresses by Flower node ID that an earlier round coordinator cached."""
-
-    def write(self, nodes_by_connection: Mapping[int, str]) -> None:
-        """Replace the cached node addresses by Flower node ID, for the next round coordinator to read."""
-
-
-class FileNodeIdCache:
-    """``NodeIdCache`` in a JSON file. I/O errors are logged, and an unreadable file counts as empty."""
+class NodeIdCache:
+    """Node addresses by connection, in a JSON file that outlives a coordinator."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -18,7 +18,7 @@ from tier_global.coordinator.absences import AbsenceReporter
 from tier_global.coordinator.reply_checks import check_reply
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
-from tier_global.rounds.hub_client import Hub
+from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 RESUBMIT_AFTER_S = 10.0
@@ -57,7 +57,12 @@ class Relay:
     """
 
     def __init__(
-        self, hub: Hub, domain: Domain, clock: Clock, signers: SignatureVerifier, absences: AbsenceReporter
+        self,
+        hub: HttpHub,
+        domain: Domain,
+        clock: Clock,
+        signers: SignatureVerifier,
+        absences: AbsenceReporter,
     ) -> None:
         self._hub = hub
         self._domain = domain

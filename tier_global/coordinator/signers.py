@@ -5,40 +5,24 @@ only the chain can check; the hub makes that call.
 """
 
 from collections.abc import Mapping
-from typing import Protocol
 
 from contracts.digests import format_digest
 from contracts.errors import InvalidMessageError
 from contracts.protocol.signatures import recover_signer
-
-
-class SignerDirectory(Protocol):
-    """Source of the nodes' signing keys. Every method may raise HubUnavailableError or HubRejectedError."""
-
-    def signers(self) -> Mapping[str, str]:
-        """Return the address of the signing key for each node address."""
-
-    def accepts(self, node: str, digest: str, signature: str) -> bool:
-        """Return whether the contracts would accept a signature as the node's.
-
-        Args:
-            node: The node's address.
-            digest: The signed 32-byte digest, as 0x-prefixed hex.
-            signature: The signature, as 0x-prefixed hex.
-        """
+from tier_global.rounds.hub_client import HttpHub
 
 
 class SignatureVerifier:
     """Verifies nodes' signatures with cached signing keys, refreshed when a signature does not match."""
 
-    def __init__(self, directory: SignerDirectory) -> None:
-        self._directory = directory
+    def __init__(self, hub: HttpHub) -> None:
+        self._hub = hub
         self._known: Mapping[str, str] = {}
 
     def is_node(self, node: str) -> bool:
         """Return whether the address belongs to a known node."""
         if node not in self._known:
-            self._known = self._directory.signers()
+            self._known = self._hub.signers()
         return node in self._known
 
     def has_signed(self, node: str, digest: bytes, signature: str) -> bool:
@@ -55,10 +39,10 @@ class SignatureVerifier:
         if self._is_signing_key(node, recovered):
             return True
         # The node may have rotated its key since the cache was filled.
-        self._known = self._directory.signers()
+        self._known = self._hub.signers()
         if self._is_signing_key(node, recovered):
             return True
-        return self._directory.accepts(node, format_digest(digest), signature)
+        return self._hub.accepts(node, format_digest(digest), signature)
 
     def _is_signing_key(self, node: str, account: str | None) -> bool:
         return account is not None and account == self._known.get(node, "").lower()

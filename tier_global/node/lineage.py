@@ -17,7 +17,7 @@ from contracts.protocol.views import ProposalView, RoundView
 from contracts.task import TaskSpec
 from tier_global.errors import AggregateMismatchError, ChainUnavailableError
 from tier_global.node.database import NodeDatabase
-from tier_global.rounds.chain_view import ChainView
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import write_next_parent
 
@@ -29,7 +29,7 @@ class Lineage:
     """One task's final rounds on chain, compared with the aggregates that this node computed."""
 
     task: int
-    chain: ChainView
+    chain: JsonRpcChainView
     database: NodeDatabase
 
     def aggregate(self, files: RoundFiles, spec: TaskSpec, number: int, view: RoundView) -> str:

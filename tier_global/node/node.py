@@ -37,7 +37,7 @@ from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, S
 from tier_global.node.inner import InnerTier
 from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
-from tier_global.rounds.chain_view import ChainView
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.exchange import (
     AttestReply,
@@ -100,7 +100,7 @@ class Node:
     def __init__(
         self,
         signer: Signer,
-        chain: ChainView,
+        chain: JsonRpcChainView,
         inner: InnerTier,
         store_factory: Callable[[str], Store],
         database: NodeDatabase,

@@ -12,7 +12,7 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.database import FailureSummary, NodeDatabase, RefusedBundle, ReplySummary
 from tier_global.node.factory import build_signer, connect_chain, open_node_database, read_deployment
 from tier_global.node.lineage import Lineage
-from tier_global.rounds.chain_view import ChainView
+from tier_global.rounds.chain_view import JsonRpcChainView
 
 
 class NodeAlert(BaseModel):
@@ -70,7 +70,7 @@ def read_status(config: NodeConfig) -> NodeStatus:
     )
 
 
-def find_alerts(chain: ChainView, database: NodeDatabase) -> Iterator[NodeAlert]:
+def find_alerts(chain: JsonRpcChainView, database: NodeDatabase) -> Iterator[NodeAlert]:
     """Yield an alert for each task whose model on chain differs from the one that the node computed."""
     # The node computes nothing after a forged round, so only the last one can differ.
     for task, number in database.last_aggregated_rounds().items():

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
@@ -17,30 +17,8 @@ from tier_global.errors import ChainUnavailableError, NodeRefusalError
 _T = TypeVar("_T")
 
 
-class ChainView(Protocol):
-    """The chain state that a node reads. Every method may raise ChainUnavailableError."""
-
-    def round(self, task: int, round_number: int) -> RoundView:
-        """Return a round's state. Its phase is NONE if the round was never requested."""
-
-    def task(self, task: int) -> TaskView:
-        """Return a task's state; raise NodeRefusalError if the task does not exist."""
-
-    def approved_policy_digest(self, task: int, node: str) -> str:
-        """Return the digest of the hospitals' policies under which a node last approved a task.
-
-        Raises NodeRefusalError if the node has never approved it.
-        """
-
-    def node(self, address: str) -> NodeView:
-        """Return a node's entry in the Registry contract."""
-
-    def clock_ahead_s(self) -> float:
-        """Return how many seconds the local clock is ahead of the chain's (negative if behind)."""
-
-
 class JsonRpcChainView:
-    """``ChainView`` over JSON-RPC.
+    """The chain state that a node reads. Every method may raise ChainUnavailableError.
 
     Args:
         rpc_url: The endpoint's URL.

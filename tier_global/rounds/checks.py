@@ -8,7 +8,7 @@ from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_ske
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView
 from tier_global.errors import NodeRefusalError
-from tier_global.rounds.chain_view import ChainView
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.exchange import Request
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
@@ -36,7 +36,7 @@ class NodeChecks:
         clock: Time source.
     """
 
-    def __init__(self, address: str, chain: ChainView, clock: Clock) -> None:
+    def __init__(self, address: str, chain: JsonRpcChainView, clock: Clock) -> None:
         self._address = address
         self._chain = chain
         self._clock = clock

@@ -5,7 +5,6 @@ from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Protocol
 
 import httpx
 from pydantic import BaseModel, ConfigDict
@@ -35,7 +34,6 @@ from contracts.protocol.messages import (
 from contracts.protocol.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
 from contracts.traffic import Communication
-from tier_global.rounds.files import Store
 
 NodeMessage = Approval | Revocation | Rotation
 """A signed message of a node that does not belong to a round."""
@@ -55,101 +53,6 @@ class NodeAbsence(BaseModel):
     node: Address
     reason: AbsenceReason
     since_unix_s: UnixSeconds
-
-
-class Hub(Store, Protocol):
-    """The hub as the coordinator uses it. Every method may raise HubUnavailableError or HubRejectedError."""
-
-    def round(self, task: int, round_number: int) -> RoundResponse:
-        """Return a round's current state as the hub has indexed it."""
-
-    def spec_digest(self, task: int) -> str:
-        """Return the digest of the task's spec."""
-
-    def signers(self) -> Mapping[str, str]:
-        """Return the address of each node's signing key, by node address."""
-
-    def accepts(self, node: str, digest: str, signature: str) -> bool:
-        """Return whether the contracts would accept a signature as the node's.
-
-        Args:
-            node: The node's address.
-            digest: The signed 32-byte digest, as 0x-prefixed hex.
-            signature: The signature, as 0x-prefixed hex.
-        """
-
-    def has_artifact(self, digest: str) -> bool:
-        """Return whether the hub stores the artifact with this SHA-256 digest."""
-
-    def grant(self, task: int, round_number: int, node: str) -> str:
-        """Issue an access token for a round's artifacts, for a node that was selected for that round.
-
-        Revokes the node's previous token.
-
-        Args:
-            task: The task's number.
-            round_number: The round's number within the task.
-            node: The node's address.
-        """
-
-    def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        """Submit a node's signed, sealed (hashed) proposal for the hub to relay to the chain.
-
-        Args:
-            proposal: The sealed proposal.
-            signature: The node's EIP-712 signature over it.
-            opening: The digests behind the seal. The hub keeps them secret until the Opening phase.
-        """
-
-    def open(self, opening: Opening) -> None:
-        """Disclose a proposal's adapter and report digests, for the hub to relay to the chain.
-
-        Until then, the chain holds only a hash of them (the seal).
-        """
-
-    def commit(self, commit: Commit, signature: str) -> None:
-        """Submit a voter's signed hash of its scores, for the hub to relay to the chain."""
-
-    def reveal(self, reveal: Reveal) -> None:
-        """Submit the scores that a voter committed to earlier, for the hub to relay to the chain."""
-
-    def attest(self, attestation: Attestation, signature: str) -> None:
-        """Submit a voter's signed digest and score of the aggregated adapter, for relay to the chain."""
-
-    def report_absences(
-        self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
-    ) -> None:
-        """Report why nodes have not submitted anything in a phase, replacing the previous report.
-
-        Args:
-            task: The task's number.
-            round_number: The round's number within the task.
-            phase: The phase that the report is about.
-            notes: One entry for each absent node.
-        """
-
-    def report_communication(self, task: int, round_number: int, node: str, report: Communication) -> None:
-        """Pass on to the hub how many bytes a network has transferred in a round so far.
-
-        Args:
-            task: The task's number.
-            round_number: The round's number within the task.
-            node: The address of the network's node.
-            report: The node's own counts.
-        """
-
-    def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
-        """Report the aggregate that the coordinator computed, for the hub to compare with the chain's.
-
-        Args:
-            task: The task's number.
-            round_number: The round's number within the task.
-            inputs_digest: The result of ``hash_aggregate_inputs``.
-            digest: The aggregate's digest; zero if the proposals have no valid aggregate.
-        """
-
-    def aggregate_checks(self, task: int) -> AggregateChecksResponse:
-        """Return which of a task's final rounds are forged, or have no reported aggregate."""
 
 
 class HttpStore:
@@ -202,7 +105,9 @@ class HttpStore:
 
 
 class HttpHub(HttpStore):
-    """``Hub`` over HTTP. Only file transfers are retried; callers decide how long to retry the rest.
+    """Client of the hub's API. Every method may raise HubUnavailableError or HubRejectedError.
+
+    Only file transfers are retried; callers decide how long to retry the rest.
 
     Args:
         url: The hub's URL.

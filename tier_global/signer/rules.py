@@ -21,7 +21,7 @@ from contracts.digests import format_digest
 from contracts.protocol.messages import Commit, Domain, Proposal
 from contracts.protocol.phase import Phase
 from tier_global.errors import NodeRefusalError
-from tier_global.rounds.chain_view import ChainView
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import RoundMessage, Signer
@@ -89,7 +89,12 @@ class ValidatingSigner:
     """
 
     def __init__(
-        self, signer: Signer, domain: Domain, chain: ChainView, clock: Clock, signature_log: SignatureLog
+        self,
+        signer: Signer,
+        domain: Domain,
+        chain: JsonRpcChainView,
+        clock: Clock,
+        signature_log: SignatureLog,
     ) -> None:
         self._signer = signer
         self._domain = domain

@@ -14,8 +14,8 @@ from collegium.system.clock import SystemClock
 from collegium.system.files import locked_folder
 from contracts.protocol.deployment import Deployment
 from tier_global.coordinator.coordinator import Coordinator
-from tier_global.coordinator.journal import JournalFile, NoJournal
-from tier_global.coordinator.node_id_cache import FileNodeIdCache
+from tier_global.coordinator.journal import Journal
+from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.errors import SetupError
 from tier_global.flower_patches.reply_fetcher import ReplyFetcher
 from tier_global.logs import configure_logging
@@ -53,8 +53,8 @@ def coordinate(grid: Grid, context: Context) -> None:
             mailbox=FlowerMailbox(grid, ReplyFetcher.from_grid(grid), SystemClock()),
             domain=Deployment.parse(_file(DEPLOYMENT_VARIABLE)).rounds_domain,
             clock=SystemClock(),
-            journal=JournalFile(Path(journal)) if journal else NoJournal(),
-            node_id_cache=FileNodeIdCache(flower_home() / "collegium-connections.json"),
+            journal=Journal(Path(journal) if journal else None),
+            node_id_cache=NodeIdCache(flower_home() / "collegium-connections.json"),
             folder=folder,
             registered_only=_flag(REGISTERED_VARIABLE),
         ).run()

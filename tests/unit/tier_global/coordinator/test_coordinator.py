@@ -324,7 +324,7 @@ def test_reconnected_node_is_identified_again(sim: Sim) -> None:
 
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.attestations.keys() == set(sim.nodes)
-    assert sim.node_id_cache.nodes_by_connection.keys() == sim.connections.keys()
+    assert sim.node_id_cache.read().keys() == sim.connections.keys()
 
 
 def test_wrong_cache_entry_is_recovered_from(sim: Sim) -> None:

@@ -16,7 +16,7 @@ DIGEST = personal_digest("anything")
 
 @dataclass
 class FakeSignerDirectory:
-    """``SignerDirectory`` that records its calls; wallets accept signatures by OTHER_KEY."""
+    """A hub that records its calls; wallets accept signatures by OTHER_KEY."""
 
     known: dict[str, str]
     reads: int = 0

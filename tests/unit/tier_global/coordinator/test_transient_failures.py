@@ -23,7 +23,7 @@ from tests.support.global_sim import (
 )
 from tier_global.coordinator.absences import REPORT_INTERVAL_S, AbsenceReporter
 from tier_global.coordinator.aggregates import AggregatePublisher
-from tier_global.coordinator.journal import JournalFile
+from tier_global.coordinator.journal import Journal
 from tier_global.errors import InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase
 from tier_global.rounds.checks import HOLD_S, NodeChecks
@@ -116,7 +116,7 @@ def test_request_timeout_is_retried(sim: Sim, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_full_disk_for_the_journal_does_not_stop_the_round(sim: Sim) -> None:
-    sim.journal = JournalFile(Path("/dev/full"))  # type: ignore[assignment]
+    sim.journal = Journal(Path("/dev/full"))  # type: ignore[assignment]
     assert sim.coordinate() is Phase.FINAL
 
 

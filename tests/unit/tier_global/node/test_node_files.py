@@ -10,7 +10,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import MissingTensorError
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
-from tier_global.coordinator.node_id_cache import FileNodeIdCache
+from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.errors import NodeRefusalError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.round_folder import RoundFolder
@@ -142,21 +142,21 @@ def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
 
 
 def test_node_id_cache_round_trips(tmp_path: Path) -> None:
-    cache = FileNodeIdCache(tmp_path / "connections.json")
+    cache = NodeIdCache(tmp_path / "connections.json")
     assert cache.read() == {}
     cache.write({1 << 63: CONFIG["address"]})
 
-    assert FileNodeIdCache(tmp_path / "connections.json").read() == {1 << 63: CONFIG["address"]}
+    assert NodeIdCache(tmp_path / "connections.json").read() == {1 << 63: CONFIG["address"]}
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"x": "0x"}', "null"])
 def test_corrupt_node_id_cache_is_treated_as_empty(tmp_path: Path, text: str) -> None:
     (tmp_path / "connections.json").write_text(text)
-    assert FileNodeIdCache(tmp_path / "connections.json").read() == {}
+    assert NodeIdCache(tmp_path / "connections.json").read() == {}
 
 
 def test_unwritable_node_id_cache_is_ignored(tmp_path: Path) -> None:
-    FileNodeIdCache(tmp_path / "missing" / "connections.json").write({1: "0x"})
+    NodeIdCache(tmp_path / "missing" / "connections.json").write({1: "0x"})
 
 
 # Backoff
