@@ -148,17 +148,17 @@ class Consortium:
     def vote(self, number: int) -> None:
         for reply in self.ask_all(TrainRequest, number, Phase.TRAINING):
             assert self.ask(reply.opening.node, TrainRequest, number).opening == reply.opening
-            self.api.propose(reply.proposal, reply.signature, reply.opening)
+            self.api.submit(reply.proposal, reply.signature, reply.opening)
         for reply in self.ask_all(CommitRequest, number, Phase.COMMITTING):
-            self.api.commit(reply.commit, reply.signature)
+            self.api.submit(reply.commit, reply.signature)
         for reply in self.ask_all(RevealRequest, number, Phase.REVEALING):
-            self.api.reveal(reply.reveal)
+            self.api.submit(reply.reveal)
 
     def play(self, number: int) -> None:
         self.vote(number)
         for reply in self.ask_all(AttestRequest, number, Phase.ATTESTING):
             assert reply.attestation.score_micronats > 0
-            self.api.attest(reply.attestation, reply.signature)
+            self.api.submit(reply.attestation, reply.signature)
         publisher = AggregatePublisher(self.api, self.folder / f"coordinator-{number}", SystemClock())
         assert publisher.store(self.api.round(TASK, number))
         self.await_phase(number, Phase.FINAL)
@@ -230,14 +230,14 @@ def test_hub_refuses_malformed_and_uncompressed_proposals(consortium: Consortium
         proposal = opening.proposal(SPEC.initial_adapter_digest)
         signature = proposal.sign(consortium.world.deployment.rounds_domain, node.key)
         with pytest.raises(HubRejectedError) as refusal:
-            consortium.api.propose(proposal, signature, opening)
+            consortium.api.submit(proposal, signature, opening)
         assert (refusal.value.status, refusal.value.code) == (422, code)
 
 
 def test_voters_score_a_malformed_proposal_as_broken(consortium: Consortium) -> None:
     consortium.propose_malformed_on_chain()
     for reply in consortium.ask_all(CommitRequest, 1, Phase.COMMITTING):
-        consortium.api.commit(reply.commit, reply.signature)
+        consortium.api.submit(reply.commit, reply.signature)
     for reply in consortium.ask_all(RevealRequest, 1, Phase.REVEALING):
         assert sorted(reply.reveal.scores_micronats) == [BROKEN_SCORE, BROKEN_SCORE, 0]
 

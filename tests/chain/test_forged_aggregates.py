@@ -38,7 +38,7 @@ def forge(consortium: Consortium, number: int, digest: str) -> None:
     consortium.vote(number)
     for index, reply in enumerate(consortium.ask_all(AttestRequest, number, Phase.ATTESTING)):
         message = reply.attestation.model_copy(update={"aggregate_digest": digest} if index else {})
-        consortium.api.attest(
+        consortium.api.submit(
             message, message.sign(world.deployment.rounds_domain, world.nodes[message.node].key)
         )
     consortium.await_phase(number, Phase.FINAL)

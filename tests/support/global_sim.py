@@ -58,7 +58,7 @@ from tier_global.node.database import NodeDatabase, StoredVote
 from tier_global.node.inner import EvaluationResult, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.checks import HOLD_S
-from tier_global.rounds.exchange import Reply, Request
+from tier_global.rounds.exchange import Reply, Request, RoundMessage
 from tier_global.rounds.hub_client import NodeAbsence
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import KeySigner
@@ -382,6 +382,19 @@ class SimHub:
 
     def upload(self, digest: str, file: Path) -> int:
         return SimStore(self.chain.artifacts).upload(digest, file)
+
+    def submit(self, message: RoundMessage, signature: Any, opening: Any) -> None:
+        match message:
+            case Proposal():
+                self.propose(message, signature, opening)
+            case Opening():
+                self.open(message)
+            case Commit():
+                self.commit(message, signature)
+            case Reveal():
+                self.reveal(message)
+            case Attestation():
+                self.attest(message, signature)
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         if not {opening.adapter_digest, opening.report_digest} <= self.chain.artifacts.keys():

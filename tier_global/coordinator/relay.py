@@ -17,7 +17,12 @@ from contracts.protocol.messages import Domain
 from tier_global.coordinator.absences import AbsenceReporter
 from tier_global.coordinator.reply_checks import check_reply
 from tier_global.coordinator.signers import SignatureVerifier
-from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
+from tier_global.rounds.exchange import (
+    OpenReply,
+    Reply,
+    TrainReply,
+    get_round_message,
+)
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
@@ -151,10 +156,11 @@ class Relay:
             self.add(NodeReply(node, Stage.OPEN, reply))
 
     def _submit_one(self, entry: NodeReply, view: RoundResponse) -> None:
-        node, stage = entry.node, entry.stage
+        node, stage, reply = entry.node, entry.stage, entry.reply
         try:
             self._check(entry, view)
-            self._send(entry.reply)
+            message, signature = get_round_message(reply)
+            self._hub.submit(message, signature, reply.opening if isinstance(reply, TrainReply) else None)
         except (ProtocolError, HubRejectedError) as refusal:
             log.warning("%s: the reply of %s was refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _STALE_STATE_CODES:
@@ -173,16 +179,3 @@ class Relay:
         signed = check_reply(entry.reply, entry.node, view, self._domain)
         if signed is not None and not self._signers.has_signed(entry.node, *signed):
             raise InvalidMessageError(f"the signature does not match the signing key of {entry.node}")
-
-    def _send(self, reply: Reply) -> None:
-        match reply:
-            case TrainReply():
-                self._hub.propose(reply.proposal, reply.signature, reply.opening)
-            case OpenReply():
-                self._hub.open(reply.opening)
-            case CommitReply():
-                self._hub.commit(reply.commit, reply.signature)
-            case RevealReply():
-                self._hub.reveal(reply.reveal)
-            case AttestReply():
-                self._hub.attest(reply.attestation, reply.signature)

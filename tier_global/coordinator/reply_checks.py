@@ -7,8 +7,13 @@ sender.
 
 from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessageError, UnchangedAdapterError
-from contracts.protocol.messages import Attestation, Commit, Domain, Opening, Proposal, Reveal
-from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
+from contracts.protocol.messages import Domain, Opening, Proposal, Reveal
+from tier_global.rounds.exchange import (
+    OpenReply,
+    Reply,
+    TrainReply,
+    get_round_message,
+)
 
 
 class WrongContextError(InvalidMessageError):
@@ -35,39 +40,7 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
     Raises:
         ProtocolError: The contracts would reject the message.
     """
-    match reply:
-        case TrainReply():
-            _check_message(reply.proposal, node, view)
-            if reply.opening.proposal(view.parent_digest) != reply.proposal:
-                raise InvalidMessageError(
-                    f"the seal of {node} does not match its opening and the round's parent"
-                )
-            _check_opening(reply.opening, view)
-            return reply.proposal.digest(domain), reply.signature
-        case OpenReply():
-            _check_message(reply.opening, node, view)
-            _check_opening(reply.opening, view)
-            return None
-        case CommitReply():
-            _check_message(reply.commit, node, view)
-            return reply.commit.digest(domain), reply.signature
-        case RevealReply():
-            _check_message(reply.reveal, node, view)
-            if len(reply.reveal.scores_micronats) != len(view.proposals):
-                raise InvalidMessageError(
-                    f"a reveal needs one score for each of {len(view.proposals)} proposals"
-                )
-            return None
-        case AttestReply():
-            _check_message(reply.attestation, node, view)
-            return reply.attestation.digest(domain), reply.signature
-        case _:
-            raise InvalidMessageError(f"a reply of kind {reply.stage} contains no round message")
-
-
-def _check_message(
-    message: Proposal | Opening | Commit | Reveal | Attestation, node: str, view: RoundResponse
-) -> None:
+    message, signature = get_round_message(reply)
     if message.node != node:
         raise InvalidMessageError(f"{node} replied with a message of {message.node}")
     if (message.task, message.round) != (view.task, view.round):
@@ -76,8 +49,13 @@ def _check_message(
         raise WrongContextError("the message's context differs from the round's")
     if node not in (view.proposers if isinstance(message, Proposal | Opening) else view.voters):
         raise InvalidMessageError(f"{node} was not drawn for this role")
-
-
-def _check_opening(opening: Opening, view: RoundResponse) -> None:
-    if opening.adapter_digest == view.parent_digest:
-        raise UnchangedAdapterError(f"{opening.node} proposes the unchanged parent")
+    if isinstance(reply, TrainReply) and reply.opening.proposal(view.parent_digest) != reply.proposal:
+        raise InvalidMessageError(f"the seal of {node} does not match its opening and the round's parent")
+    if isinstance(reply, TrainReply | OpenReply) and reply.opening.adapter_digest == view.parent_digest:
+        raise UnchangedAdapterError(f"{node} proposes the unchanged parent")
+    if isinstance(message, Reveal) and len(message.scores_micronats) != len(view.proposals):
+        raise InvalidMessageError(f"a reveal needs one score for each of {len(view.proposals)} proposals")
+    if isinstance(message, Opening | Reveal):
+        return None
+    assert signature is not None
+    return message.digest(domain), signature

@@ -11,6 +11,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstra
 
 import collegium
 from contracts.digests import Digest
+from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import (
     Address,
     Attestation,
@@ -153,6 +154,7 @@ class RefusalReply(_Exchange):
     reason: ReasonText
 
 
+RoundMessage = Proposal | Opening | Commit | Reveal | Attestation
 WorkRequest = TrainRequest | OpenRequest | CommitRequest | AttestRequest
 Request = Annotated[
     IdentifyRequest | TrainRequest | OpenRequest | CommitRequest | RevealRequest | AttestRequest,
@@ -164,22 +166,29 @@ Reply = Annotated[
 ]
 
 
-def get_sender(reply: Reply) -> str | None:
-    """Return the unverified node address in a reply to the round coordinator; None if the node refused."""
+def get_round_message(reply: Reply) -> tuple[RoundMessage, str | None]:
+    """Return the unverified message in a reply, and its signature. Openings and reveals have none.
+
+    Raises:
+        InvalidMessageError: The reply is a refusal or an identification.
+    """
     match reply:
-        case IdentifyReply(node=node):
-            return node
-        case TrainReply(proposal=message):
-            return message.node
-        case OpenReply(opening=message):
-            return message.node
-        case CommitReply(commit=message):
-            return message.node
-        case RevealReply(reveal=message):
-            return message.node
-        case AttestReply(attestation=message):
-            return message.node
-    return None
+        case TrainReply():
+            return reply.proposal, reply.signature
+        case OpenReply():
+            return reply.opening, None
+        case CommitReply():
+            return reply.commit, reply.signature
+        case RevealReply():
+            return reply.reveal, None
+        case AttestReply():
+            return reply.attestation, reply.signature
+    raise InvalidMessageError(f"a reply of kind {reply.stage} contains no round message")
+
+
+def get_sender(reply: Reply) -> str:
+    """Return the unverified node address in a reply that is not a refusal."""
+    return reply.node if isinstance(reply, IdentifyReply) else get_round_message(reply)[0].node
 
 
 def build_identity_text(chain_id: int, node: str, task: int, round_number: int, challenge: str) -> str:

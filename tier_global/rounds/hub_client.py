@@ -21,12 +21,8 @@ from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import (
     Address,
     Approval,
-    Attestation,
-    Commit,
     Enrolment,
     Opening,
-    Proposal,
-    Reveal,
     Revocation,
     Rotation,
     UnixSeconds,
@@ -34,6 +30,7 @@ from contracts.protocol.messages import (
 from contracts.protocol.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
 from contracts.traffic import Communication
+from tier_global.rounds.exchange import RoundMessage
 
 NodeMessage = Approval | Revocation | Rotation
 """A signed message of a node that does not belong to a round."""
@@ -172,43 +169,6 @@ class HttpHub(HttpStore):
         response = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
         return parse_response(GrantResponse, response).secret
 
-    def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        """Post a node's signed, sealed (hashed) proposal for the hub to relay to the chain.
-
-        The adapter and report digests behind the seal are sent too, so that the hub can open it later.
-
-        Args:
-            proposal: The sealed proposal.
-            signature: The node's EIP-712 signature over it.
-            opening: The digests behind the seal. The hub keeps them secret until the Opening phase.
-        """
-        self._submit_round_message(
-            "proposals",
-            proposal,
-            signature=signature,
-            adapter_digest=opening.adapter_digest,
-            report_digest=opening.report_digest,
-        )
-
-    def open(self, opening: Opening) -> None:
-        """Disclose a proposal's adapter and report digests, for the hub to relay to the chain.
-
-        Until then, the chain holds only a hash of them (the seal).
-        """
-        self._submit_round_message("openings", opening)
-
-    def commit(self, commit: Commit, signature: str) -> None:
-        """Post a voter's signed hash of its scores, for the hub to relay to the chain."""
-        self._submit_round_message("commits", commit, signature=signature)
-
-    def reveal(self, reveal: Reveal) -> None:
-        """Post the scores that a voter committed to earlier, for the hub to relay to the chain."""
-        self._submit_round_message("reveals", reveal)
-
-    def attest(self, attestation: Attestation, signature: str) -> None:
-        """Post a voter's signed digest and score of the aggregated adapter, for relay to the chain."""
-        self._submit_round_message("attestations", attestation, signature=signature)
-
     def report_absences(
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
@@ -251,14 +211,31 @@ class HttpHub(HttpStore):
         """Return which of a task's final rounds are forged, or have no reported aggregate."""
         return parse_response(AggregateChecksResponse, self._api.get(f"/v1/tasks/{task}/aggregate-checks"))
 
-    def submit(self, message: NodeMessage, signature: str) -> None:
-        """Post a node's signed task approval, revocation of one, or key rotation, for relay to the chain."""
-        body = {"message": message.model_dump(mode="json"), "signature": signature}
-        if isinstance(message, Approval | Revocation):
-            path = f"/v1/tasks/{message.task}/{type(message).__name__.lower()}s"
+    def submit(
+        self,
+        message: NodeMessage | RoundMessage,
+        signature: str | None = None,
+        opening: Opening | None = None,
+    ) -> None:
+        """Post a node's message, for the hub to relay to the chain.
+
+        Args:
+            message: The message.
+            signature: The node's EIP-712 signature over it. Openings and reveals have none.
+            opening: The digests behind a proposal's seal. The hub keeps them secret until the Opening phase.
+        """
+        body: dict[str, object] = {"message": message.model_dump(mode="json")}
+        if signature is not None:
+            body["signature"] = signature
+        if opening is not None:
+            body |= opening.model_dump(include={"adapter_digest", "report_digest"})
+        if isinstance(message, Rotation):
+            subject = f"nodes/{message.node}"
+        elif isinstance(message, Approval | Revocation):
+            subject = f"tasks/{message.task}"
         else:
-            path = f"/v1/nodes/{message.node}/{type(message).__name__.lower()}s"
-        self._api.send("POST", path, json=body)
+            subject = f"tasks/{message.task}/rounds/{message.round}"
+        self._api.send("POST", f"/v1/{subject}/{type(message).__name__.lower()}s", json=body)
 
     def enrol(self, invite: str, statement: Enrolment, signature: str) -> int:
         """Submit a network's enrolment and return its ID at the hub.
@@ -270,9 +247,3 @@ class HttpHub(HttpStore):
         """
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
         return parse_response(EnrolmentResponse, self._api.post("/v1/enrolments", body)).id
-
-    def _submit_round_message(
-        self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **extra: str
-    ) -> None:
-        body = {"message": message.model_dump(mode="json"), **extra}
-        self._api.send("POST", f"/v1/tasks/{message.task}/rounds/{message.round}/{kind}", json=body)

@@ -24,7 +24,7 @@ from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.stages import STAGE_PHASES, Stage
-from tier_global.signer.signing import RoundMessage, Signer
+from tier_global.signer.signing import SignedRoundMessage, Signer
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS signed (
@@ -58,7 +58,7 @@ class SignatureLog:
     def __exit__(self, *exception: object) -> None:
         self._connection.close()
 
-    def store(self, message: RoundMessage, digest: str) -> str:
+    def store(self, message: SignedRoundMessage, digest: str) -> str:
         """Durably record the digest of a message about to be signed, unless one is recorded for it already.
 
         There is one entry per message type, task, round and on-chain state of the round (its context).
@@ -111,7 +111,7 @@ class ValidatingSigner:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
         return self._signer.address()
 
-    def sign(self, message: RoundMessage) -> str:
+    def sign(self, message: SignedRoundMessage) -> str:
         """Check a proposal, commitment or attestation against the chain, and return its EIP-712 signature.
 
         The message must be this node's and fit the round's current state, and the node must be drawn for that
@@ -154,7 +154,7 @@ class ValidatingSigner:
             raise NodeRefusalError("wrong_phase", f"round {round_number} of task {task} is not open")
         return self._signer.identify(task, round_number, challenge)
 
-    def _validate(self, message: RoundMessage) -> None:
+    def _validate(self, message: SignedRoundMessage) -> None:
         if message.node != self.node:
             raise NodeRefusalError("foreign_node", f"this signer is for {self.node}, not for {message.node}")
         view = self._chain.round(message.task, message.round)
@@ -175,7 +175,7 @@ class ValidatingSigner:
         self._checks.require_signing_key(self.address())
 
 
-def _stage(message: RoundMessage) -> Stage:
+def _stage(message: SignedRoundMessage) -> Stage:
     if isinstance(message, Proposal):
         return Stage.TRAIN
     return Stage.COMMIT if isinstance(message, Commit) else Stage.ATTEST

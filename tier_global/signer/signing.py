@@ -7,7 +7,7 @@ from contracts.protocol.signatures import personal_digest, sign
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import build_identity_text
 
-RoundMessage = Proposal | Commit | Attestation
+SignedRoundMessage = Proposal | Commit | Attestation
 """The messages that a node signs in a round. Openings and reveals need no signature."""
 
 
@@ -21,7 +21,7 @@ class Signer(Protocol):
     def address(self) -> str:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
 
-    def sign(self, message: RoundMessage) -> str:
+    def sign(self, message: SignedRoundMessage) -> str:
         """Return the EIP-712 signature of a message."""
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
@@ -57,7 +57,7 @@ class KeySigner:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
         return self._key.address
 
-    def sign(self, message: RoundMessage) -> str:
+    def sign(self, message: SignedRoundMessage) -> str:
         """Return the EIP-712 signature of a message."""
         return message.sign(self._domain, self._key.reveal())
 

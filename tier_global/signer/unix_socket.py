@@ -22,7 +22,7 @@ from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
-from tier_global.signer.signing import RoundMessage, Signer
+from tier_global.signer.signing import SignedRoundMessage, Signer
 
 _MAX_BYTES = 1 << 14
 _REQUEST_TIMEOUT_S = 5.0
@@ -197,7 +197,7 @@ class SocketSigner:
             raise _unusable()
         return address
 
-    def sign(self, message: RoundMessage) -> str:
+    def sign(self, message: SignedRoundMessage) -> str:
         """Have the signer process validate and sign a message; raise NodeRefusalError if it does not."""
         match message:
             case Proposal():

@@ -146,11 +146,11 @@ NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
     "get_artifact": lambda hub: hub.spec_bytes(DIGEST),
     "get_artifact_size": lambda hub: hub.has_artifact(DIGEST),
     "create_grant": lambda hub: hub.grant(1, 2, NODE),
-    "propose": lambda hub: hub.propose(OPENING.proposal(DIGEST), SIGNATURE, OPENING),
-    "open_proposal": lambda hub: hub.open(OPENING),
-    "commit": lambda hub: hub.commit(Commit(**HEADER, commitment=DIGEST), SIGNATURE),
-    "reveal": lambda hub: hub.reveal(Reveal(**HEADER, scores_micronats=(1, -2), salt=DIGEST)),
-    "attest": lambda hub: hub.attest(
+    "propose": lambda hub: hub.submit(OPENING.proposal(DIGEST), SIGNATURE, OPENING),
+    "open_proposal": lambda hub: hub.submit(OPENING),
+    "commit": lambda hub: hub.submit(Commit(**HEADER, commitment=DIGEST), SIGNATURE),
+    "reveal": lambda hub: hub.submit(Reveal(**HEADER, scores_micronats=(1, -2), salt=DIGEST)),
+    "attest": lambda hub: hub.submit(
         Attestation(**HEADER, aggregate_digest=DIGEST, score_micronats=5), SIGNATURE
     ),
     "approve_task": lambda hub: hub.submit(

@@ -114,7 +114,7 @@ def test_reveal_is_sent_without_a_signature() -> None:
         node=NODE, task=1, round=2, context="0x" + "33" * 16, scores_micronats=(1, -2), salt="0x" + "44" * 32
     )
 
-    server.hub().reveal(reveal)
+    server.hub().submit(reveal)
 
     body = json.loads(server.requests[0].content)
     assert server.requests[0].url.path == "/v1/tasks/1/rounds/2/reveals"

@@ -22,7 +22,7 @@ from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import build_identity_text
 from tier_global.signer import unix_socket as signer_socket
 from tier_global.signer.rules import SignatureLog, ValidatingSigner
-from tier_global.signer.signing import KeySigner, RoundMessage
+from tier_global.signer.signing import KeySigner, SignedRoundMessage
 from tier_global.signer.unix_socket import SocketSigner, handle_request, listen, serve
 
 CHALLENGE = "0x" + "42" * 32
@@ -47,16 +47,16 @@ class SignerRig:
             key = KeySigner(self.key.address, self.key, DOMAIN)
             yield ValidatingSigner(key, DOMAIN, self.chain, self.sim.clock, record)
 
-    def sign(self, message: RoundMessage) -> str:
+    def sign(self, message: SignedRoundMessage) -> str:
         with self.signer() as signer:
             return signer.sign(message)
 
-    def refusal(self, message: RoundMessage) -> str:
+    def refusal(self, message: SignedRoundMessage) -> str:
         with pytest.raises(NodeRefusalError) as refused:
             self.sign(message)
         return refused.value.code
 
-    def message(self, phase: Phase, **changes: Any) -> RoundMessage:
+    def message(self, phase: Phase, **changes: Any) -> SignedRoundMessage:
         """Return the message that an honest node would sign in the phase."""
         fields: dict[str, Any] = {
             "node": self.key.address,
