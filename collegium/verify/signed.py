@@ -13,7 +13,7 @@ from collegium.verify.comparison import Comparison
 from collegium.verify.facts import SignedEvent, TaskFacts
 from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import Suspect, format_fact
-from contracts.errors import InvalidMessageError
+from contracts.digests import format_digest
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import (
     ActionExecuted,
@@ -42,7 +42,7 @@ from contracts.protocol.messages import (
     Rotation,
     SignedMessage,
 )
-from contracts.protocol.signatures import recover_signer
+from contracts.protocol.signatures import is_signed_by
 
 _MESSAGES: dict[type[SignedEvent], tuple[type[SignedMessage], ContractName]] = {
     SignerRotated: (Rotation, "Registry"),
@@ -92,11 +92,10 @@ class SignatureChecks:
         Raises:
             MismatchError: Fewer members than the threshold signed its digest.
         """
-        digest = bytes.fromhex(event.digest[2:])
         signed = {
             member
             for member, signature in zip(event.signers, event.signatures, strict=False)
-            if member in council.members and _recovered(digest, signature) in self._signing_keys(member)
+            if member in council.members and self._has_signed(member, event.digest, signature)
         }
         wallets = self._wallets.intersection(event.signers, council.members) - signed
         needs_wallets = len(signed) < council.threshold <= len(signed | wallets)
@@ -146,7 +145,7 @@ class SignatureChecks:
             assert_equal(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
         message = kind.model_construct(**vars(event) | extra_fields)
         digest = message.digest(Domain(deployment.chain_id, deployment.addresses[contract]))
-        is_signed = _recovered(digest, event.signature) in self._signing_keys(signer)
+        is_signed = self._has_signed(signer, format_digest(digest), event.signature)
         fact = f"the signature of the {name}"
         # The registry's messages are signed by the node's account, which needs neither a pin nor a rotation.
         by_account = contract == "Registry"
@@ -174,12 +173,6 @@ class SignatureChecks:
         self._nonces[key] += 1
         return self._nonces[key] - 1
 
-    def _signing_keys(self, account: str) -> set[str]:
-        return {account, *self.pinned.wallets.get(account, ())}
-
-
-def _recovered(digest: bytes, signature: str) -> str | None:
-    try:
-        return recover_signer(digest, signature)
-    except InvalidMessageError:
-        return None
+    def _has_signed(self, account: str, digest: str, signature: str) -> bool:
+        keys = (account, *self.pinned.wallets.get(account, ()))
+        return any(is_signed_by(key, digest, signature) for key in keys)

@@ -7,8 +7,7 @@ only the chain can check; the hub makes that call.
 from collections.abc import Mapping
 
 from contracts.digests import format_digest
-from contracts.errors import InvalidMessageError
-from contracts.protocol.signatures import recover_signer
+from contracts.protocol.signatures import is_signed_by
 from tier_global.rounds.hub_client import HttpHub
 
 
@@ -35,21 +34,11 @@ class SignatureVerifier:
         """
         if not self.is_node(node):
             return False
-        recovered = _try_recover(digest, signature)
-        if self._is_signing_key(node, recovered):
+        signed = format_digest(digest)
+        if is_signed_by(self._known.get(node, ""), signed, signature):
             return True
         # The node may have rotated its key since the cache was filled.
         self._known = self._hub.signers()
-        if self._is_signing_key(node, recovered):
+        if is_signed_by(self._known.get(node, ""), signed, signature):
             return True
-        return self._hub.accepts(node, format_digest(digest), signature)
-
-    def _is_signing_key(self, node: str, account: str | None) -> bool:
-        return account is not None and account == self._known.get(node, "").lower()
-
-
-def _try_recover(digest: bytes, signature: str) -> str | None:
-    try:
-        return recover_signer(digest, signature).lower()
-    except InvalidMessageError:
-        return None
+        return self._hub.accepts(node, signed, signature)
