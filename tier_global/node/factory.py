@@ -85,9 +85,7 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
     """
     deployment = read_deployment(config)
     key = load_signing_key(config)
-    file = _get_signature_log_file(config)
-    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with SignatureLog(file) as database:
+    with SignatureLog(_get_signature_log_file(config)) as database:
         yield ValidatingSigner(
             KeySigner(config.address, key, deployment.rounds_domain),
             deployment.rounds_domain,

@@ -18,12 +18,11 @@ from typing import Self
 
 from collegium.system.clock import Clock
 from contracts.digests import format_digest
-from contracts.protocol.messages import Commit, Domain, Proposal
+from contracts.protocol.messages import Attestation, Commit, Domain, Proposal
 from contracts.protocol.phase import Phase
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
-from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import SignedRoundMessage, Signer
 
 _SCHEMA = """
@@ -37,6 +36,7 @@ CREATE TABLE IF NOT EXISTS signed (
 ) WITHOUT ROWID
 """
 _BUSY_TIMEOUT_S = 10.0
+_PHASES = {Proposal: Phase.TRAINING, Commit: Phase.COMMITTING, Attestation: Phase.ATTESTING}
 
 log = logging.getLogger("collegium.signer")
 
@@ -96,16 +96,12 @@ class ValidatingSigner:
         clock: Clock,
         signature_log: SignatureLog,
     ) -> None:
+        self.node = signer.node
         self._signer = signer
         self._domain = domain
         self._chain = chain
         self._signature_log = signature_log
         self._checks = NodeChecks(signer.node, chain, clock)
-
-    @property
-    def node(self) -> str:
-        """The node's address, under which it was admitted."""
-        return self._signer.node
 
     def address(self) -> str:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
@@ -158,7 +154,7 @@ class ValidatingSigner:
         if message.node != self.node:
             raise NodeRefusalError("foreign_node", f"this signer is for {self.node}, not for {message.node}")
         view = self._chain.round(message.task, message.round)
-        wanted = STAGE_PHASES[_stage(message)]
+        wanted = _PHASES[type(message)]
         if view.phase is not wanted:
             raise NodeRefusalError(
                 "wrong_phase", f"the round is in phase {view.phase.label}, not {wanted.label}"
@@ -173,9 +169,3 @@ class ValidatingSigner:
         if self.node not in self._chain.task(message.task).approved:
             raise NodeRefusalError("not_approved", f"{self.node} has not approved task {message.task}")
         self._checks.require_signing_key(self.address())
-
-
-def _stage(message: SignedRoundMessage) -> Stage:
-    if isinstance(message, Proposal):
-        return Stage.TRAIN
-    return Stage.COMMIT if isinstance(message, Commit) else Stage.ATTEST

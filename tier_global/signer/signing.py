@@ -14,9 +14,8 @@ SignedRoundMessage = Proposal | Commit | Attestation
 class Signer(Protocol):
     """Signs messages for one node. Every method may raise NodeRefusalError."""
 
-    @property
-    def node(self) -> str:
-        """The node's address, under which it was admitted."""
+    node: str
+    """The node's address, under which it was admitted."""
 
     def address(self) -> str:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
@@ -44,14 +43,9 @@ class KeySigner:
     """
 
     def __init__(self, node: str, key: SigningKey, domain: Domain) -> None:
-        self._node = node
+        self.node = node
         self._key = key
         self._domain = domain
-
-    @property
-    def node(self) -> str:
-        """The node's address, under which it was admitted."""
-        return self._node
 
     def address(self) -> str:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
@@ -69,5 +63,5 @@ class KeySigner:
             round_number: The round's number within the task.
             challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
         """
-        text = build_identity_text(self._domain.chain_id, self._node, task, round_number, challenge)
+        text = build_identity_text(self._domain.chain_id, self.node, task, round_number, challenge)
         return sign(personal_digest(text), self._key.reveal())

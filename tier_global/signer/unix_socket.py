@@ -181,14 +181,9 @@ class SocketSigner:
     """
 
     def __init__(self, node: str, path: Path, retry_timeout_s: float = 0.0) -> None:
-        self._node = node
+        self.node = node
         self._path = path
         self._retry_timeout_s = retry_timeout_s
-
-    @property
-    def node(self) -> str:
-        """The address that identifies the node on chain, which may differ from that of its signing key."""
-        return self._node
 
     def address(self) -> str:
         """Fetch the address of the signing key, or of its contract wallet, from the signer process."""
