@@ -35,16 +35,12 @@ CREATE TABLE IF NOT EXISTS replies (
     body TEXT NOT NULL,
     stored_at TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ', 'now')),
     PRIMARY KEY (task, round, kind, context)
-) WITHOUT ROWID
-"""
-_REFUSED_SCHEMA = """
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
     refused_at TEXT NOT NULL
-) WITHOUT ROWID
-"""
-_FAILURES_SCHEMA = """
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS failures (
     task INTEGER NOT NULL,
     round INTEGER NOT NULL,
@@ -53,9 +49,7 @@ CREATE TABLE IF NOT EXISTS failures (
     reason TEXT NOT NULL,
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
-) WITHOUT ROWID
-"""
-_TRAFFIC_SCHEMA = """
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS traffic (
     task INTEGER NOT NULL,
     round INTEGER NOT NULL,
@@ -64,9 +58,7 @@ CREATE TABLE IF NOT EXISTS traffic (
     sent_bytes INTEGER NOT NULL,
     received_bytes INTEGER NOT NULL,
     PRIMARY KEY (task, round, tier, activity)
-) WITHOUT ROWID
-"""
-_AGGREGATES_SCHEMA = """
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS aggregates (
     task INTEGER NOT NULL,
     round INTEGER NOT NULL,
@@ -165,11 +157,7 @@ class NodeDatabase:
         self._connection.row_factory = sqlite3.Row
         self._connection.execute("PRAGMA journal_mode = WAL")
         self._connection.execute("PRAGMA synchronous = FULL")
-        self._connection.execute(_SCHEMA)
-        self._connection.execute(_FAILURES_SCHEMA)
-        self._connection.execute(_REFUSED_SCHEMA)
-        self._connection.execute(_TRAFFIC_SCHEMA)
-        self._connection.execute(_AGGREGATES_SCHEMA)
+        self._connection.executescript(_SCHEMA)
 
     def __enter__(self) -> Self:
         return self
