@@ -1,4 +1,4 @@
-"""Aggregation rules that every party can reproduce bit for bit; one module per rule.
+"""Aggregation rules that every party can reproduce bit for bit; one module per algorithm.
 
 Rules take and return arrays, which may be memory maps; they do no file I/O. Every rule processes
 contributions in ascending order of node address, counts identical adapters once, and rejects a non-finite

@@ -11,10 +11,8 @@ from contracts.adapter.slices import get_layout, join_slices
 from contracts.aggregation import inner_products
 from contracts.aggregation.blocks import map_slices, require_ieee_arithmetic
 from contracts.aggregation.closest_majority import closest_majority
-from contracts.aggregation.coordinate_median import coordinate_median
 from contracts.aggregation.geometric_median import geometric_median
-from contracts.aggregation.krum import krum, multi_krum
-from contracts.aggregation.mean import mean
+from contracts.aggregation.krum import multi_krum
 from contracts.aggregation.norm_clipped_mean import norm_clipped_mean
 from contracts.aggregation.refit import refit
 from contracts.aggregation.spec import (
@@ -108,12 +106,9 @@ def aggregate_slices(
     adapters_N = [contribution.tensors for contribution in distinct]
     match rule:
         case CoordinateMedian():
-            return map_slices(coordinate_median, adapters_N)
+            return map_slices(lambda some_N: trimmed_mean(some_N, len(some_N)), adapters_N)
         case TrimmedMean(trim=trim):
             return map_slices(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
-        case Mean(space="factors"):
-            # Same result as below, but faster.
-            return map_slices(mean, adapters_N)
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
@@ -169,7 +164,7 @@ def _coefficients(
         case ClosestMajority():
             return closest_majority(products_NN)
         case Krum(byzantine=byzantine):
-            return krum(products_NN, byzantine)
+            return multi_krum(products_NN, [1] * len(adapters_N), byzantine, keep=1)
         case MultiKrum(byzantine=byzantine, keep=keep):
             return multi_krum(products_NN, weights_N, byzantine, keep)
         case GeometricMedian(iterations=iterations, smoothing_millionths=smoothing_millionths):

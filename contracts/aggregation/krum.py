@@ -6,26 +6,15 @@ from contracts.aggregation.blocks import Float64Array
 from contracts.aggregation.inner_products import squared_distances
 
 
-def krum(products_NN: Float64Array, byzantine: int) -> list[float]:
-    """Return one-hot coefficients that select the contribution with the lowest Krum score.
-
-    Blanchard et al. 2017, "Machine Learning with Adversaries" (arXiv:1703.02757). The guarantee needs N > 2 ·
-    byzantine + 2. With fewer contributions the rule still runs (see ``ranking``), without it.
-
-    Args:
-        products_NN: Gram matrix of the N updates.
-        byzantine: Number of malicious contributions to tolerate.
-    """
-    best = ranking(products_NN, byzantine)[0]
-    return [float(index == best) for index in range(len(products_NN))]
-
-
 def multi_krum(products_NN: Float64Array, weights_N: Sequence[int], byzantine: int, keep: int) -> list[float]:
     """Return the weights of the contributions with the lowest Krum scores, and 0 for the others.
 
-    Blanchard et al. 2017, section 4; scores are computed once, as in the paper. It keeps at most N −
-    byzantine contributions (but at least one), so that a round that lost honest proposals does not include
-    what a full round would have excluded.
+    Blanchard et al. 2017, "Machine Learning with Adversaries" (arXiv:1703.02757). Plain Krum has
+    ``keep=1``. Scores are computed once, as in section 4. The guarantee needs N > 2 · byzantine + 2; with
+    fewer contributions the rule still runs (see ``ranking``), without it.
+
+    It keeps at most N − byzantine contributions (but at least one), so that a round that lost honest
+    proposals does not include what a full round would have excluded.
 
     Args:
         products_NN: Gram matrix of the N updates.

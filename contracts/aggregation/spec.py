@@ -1,7 +1,7 @@
 """Task spec models for the aggregation rules and outer optimisers.
 
 Every numeric parameter is an integer with its unit in its name, so that a spec has one canonical form and
-every machine starts from the same number. Each rule is implemented in the module of the same name, which also
+every machine starts from the same number. ``contribution`` maps each rule to the function that runs it and
 documents its behaviour below ``min_contributions``. That case is common, because proposals can be refused.
 """
 

@@ -1,4 +1,4 @@
-"""The coordinate-wise trimmed mean."""
+"""The coordinate-wise trimmed mean, which is the median if it trims as much as it can."""
 
 from collections.abc import Sequence
 

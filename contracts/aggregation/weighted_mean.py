@@ -76,6 +76,7 @@ def _sum_weighted(rows_N: Sequence[FloatArray], weights_N: Sequence[float], scra
     sum_B = scratch.zeros(rows_N[0].size)
     for row, weight in zip(rows_N, weights_N, strict=True):
         wide = scratch.widened(row)
-        np.multiply(wide, weight, out=wide)
+        if weight != 1:  # Only saves time.
+            np.multiply(wide, weight, out=wide)
         np.add(sum_B, wide, out=sum_B)
     return sum_B

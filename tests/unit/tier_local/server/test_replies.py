@@ -11,8 +11,8 @@ import pytest
 from collegium.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate
-from contracts.aggregation.mean import mean
 from contracts.aggregation.spec import Mean
+from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job, JobKind
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
@@ -84,7 +84,7 @@ def test_the_mean_of_stored_adapters_is_that_of_those_in_memory(tmp_path: Path) 
     into = io.BytesIO()
     files = [stored(tensors, tmp_path) for tensors in adapters]
     into.writelines(federated_average(files, [1, 1, 1], SPEC, make_tensors(4)))
-    assert into.getvalue() == MANIFEST.encode(mean(adapters))
+    assert into.getvalue() == MANIFEST.encode(weighted_mean(adapters, [1] * len(adapters), len(adapters)))
 
 
 def test_sites_are_aggregated_in_the_space_set_by_the_task(tmp_path: Path) -> None:
