@@ -13,7 +13,7 @@ both supervisor and watchdog at once. The watchdog runs this file as a script, s
 library.
 
 Example:
-    with ProcessTree.create(exit_with_parent=parent_pid) as tree:
+    with ProcessTree(exit_with_parent=parent_pid) as tree:
         daemon = tree.start(["some", "daemon"])
     # No process of the tree is alive here.
 """
@@ -32,7 +32,6 @@ import time
 import uuid
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self
 
 MARK_VARIABLE = "COLLEGIUM_PROCESS_TREES"
@@ -80,61 +79,46 @@ def die_with_parent(parent: int, signal_number: int = signal.SIGTERM) -> None:
 
 
 class ProcessTree:
-    """All processes that carry one mark. Use ``create``; ``stop`` or leaving the ``with`` block kills them.
+    """All processes that carry one mark. ``stop`` or leaving the ``with`` block kills them.
+
+    Creating a tree starts a watchdog process, which kills the tree if the caller dies.
 
     Args:
-        identity: The mark.
-        watchdog: The process that kills the tree if the supervisor dies.
-        lifeline: Write end of the pipe to the watchdog.
-        grace_seconds: Time between SIGTERM and SIGKILL.
+        grace_seconds: Time between SIGTERM and SIGKILL when the tree is stopped; 0 kills at once.
+        exit_with_parent: The pid of the supervisor's parent. When it dies, the supervisor is killed, and with
+            it the tree.
+        scratch_folder: Removed by the watchdog if the supervisor dies without stopping the tree.
+
+    Raises:
+        ParentExitedError: The parent has already exited; nothing was started.
     """
 
     def __init__(
-        self, identity: str, watchdog: subprocess.Popen[bytes], lifeline: int, grace_seconds: float
-    ) -> None:
-        self.identity = identity
-        self._watchdog = watchdog
-        self._lifeline = lifeline
-        self._grace_seconds = grace_seconds
-
-    @classmethod
-    def create(
-        cls,
+        self,
         *,
         grace_seconds: float = 0.0,
         exit_with_parent: int | None = None,
         scratch_folder: Path | None = None,
-    ) -> Self:
-        """Create an empty process tree, and start a watchdog process that kills the tree if the caller dies.
-
-        Args:
-            grace_seconds: Time between SIGTERM and SIGKILL when the tree is stopped; 0 kills at once.
-            exit_with_parent: The pid of the supervisor's parent. When it dies, the supervisor is killed, and
-                with it the tree.
-            scratch_folder: Removed by the watchdog if the supervisor dies without stopping the tree.
-
-        Raises:
-            ParentExitedError: The parent has already exited; nothing was started.
-        """
+    ) -> None:
         if exit_with_parent is not None:
             die_with_parent(exit_with_parent, signal.SIGKILL)
-        identity = uuid.uuid4().hex
-        watched, lifeline = os.pipe()
-        command = [sys.executable, "-I", __file__, "--tree", identity, "--lifeline", str(watched)]
+        self._grace_seconds = grace_seconds
+        self.identity = uuid.uuid4().hex
+        watched, self._lifeline = os.pipe()
+        command = [sys.executable, "-I", __file__, "--tree", self.identity, "--lifeline", str(watched)]
         command += ["--grace-seconds", str(grace_seconds)]
         if scratch_folder is not None:
             command += ["--scratch-folder", str(scratch_folder)]
         try:
             # A new session keeps Ctrl-C away from the watchdog.
-            watchdog = subprocess.Popen(
+            self._watchdog = subprocess.Popen(
                 command, pass_fds=[watched], stdin=subprocess.DEVNULL, start_new_session=True
             )
         except BaseException:
-            os.close(lifeline)
+            os.close(self._lifeline)
             raise
         finally:
             os.close(watched)
-        return cls(identity, watchdog, lifeline, grace_seconds)
 
     @property
     def has_watchdog(self) -> bool:
@@ -194,9 +178,7 @@ class ProcessTree:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.stop()
 
 

@@ -32,7 +32,7 @@ def run() -> Iterator[Row]:
     with (
         tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder,
         new_run_folder(Path(folder, "run")) as layout,
-        ProcessTree.create(grace_seconds=5) as tree,
+        ProcessTree(grace_seconds=5) as tree,
     ):
         tree.mark_children()
         options = DemoOptions(seed=1, baselines=False, model_cache=Path(folder, "models"))

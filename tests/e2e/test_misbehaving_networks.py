@@ -52,7 +52,7 @@ def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> Run
     )
     layout = RunLayout(folder / "run")
     layout.make()
-    with ProcessTree.create(grace_seconds=5) as tree:
+    with ProcessTree(grace_seconds=5) as tree:
         tree.mark_children()
         job = DemoRun(profile, layout, options, Console())
         try:

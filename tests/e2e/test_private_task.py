@@ -22,7 +22,7 @@ def test_a_private_round_is_verified_and_its_epsilon_reaches_the_model_card(
     profile = replace(TINY.with_privacy(), networks=("north", "south")).with_terms(
         min_seats=2, tolerance_micronats=2_000_000, training_s=600, committing_s=600
     )
-    with ProcessTree.create(grace_seconds=5) as tree:
+    with ProcessTree(grace_seconds=5) as tree:
         monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
         demo = DemoRun(profile, layout, DemoOptions(1, False, tmp_path / "models"), Console())
         try:

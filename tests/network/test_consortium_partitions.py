@@ -141,7 +141,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     }
     with (
         NetworkHosts.create(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
-        ProcessTree.create(grace_seconds=5.0) as tree,
+        ProcessTree(grace_seconds=5.0) as tree,
         (tmp_path / "demo.log").open("w") as log,
         ThreadPoolExecutor(1) as executor,
     ):

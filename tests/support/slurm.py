@@ -69,7 +69,7 @@ def slurm_cluster() -> Iterator[str]:
         NetworkHosts.create("site", *_NODES) as hosts,
         hosts["site"].entered(),
         pytest.MonkeyPatch.context() as patch,
-        ProcessTree.create(grace_seconds=2) as tree,
+        ProcessTree(grace_seconds=2) as tree,
     ):
         folder, address = Path(name), hosts["site"].address
         nodes = "\n".join(

@@ -147,7 +147,7 @@ def _run_process(
         tempfile.TemporaryFile(dir=folder) as events,
         tempfile.TemporaryFile(dir=folder) as result,
         tempfile.TemporaryFile(dir=folder) as output,
-        ProcessTree.create(scratch_folder=folder) as tree,
+        ProcessTree(scratch_folder=folder) as tree,
     ):
         request |= {
             "events_fd": events.fileno(),

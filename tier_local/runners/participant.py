@@ -68,7 +68,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         has_settled = False
         while True:
             started_s = time.monotonic()
-            with ProcessTree.create(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
+            with ProcessTree(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
                 exit_code = _run(kit, tree, signals, launcher_environment)
             if exit_code is None:
                 return

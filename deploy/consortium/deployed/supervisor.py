@@ -195,7 +195,7 @@ class Supervisor:
 def contain_processes() -> Iterator[None]:
     """Stop every process that is started during the block when it ends, or when this process is killed."""
     outer_mark = os.environ.get(MARK_VARIABLE)
-    with ProcessTree.create(grace_seconds=5.0) as tree:
+    with ProcessTree(grace_seconds=5.0) as tree:
         tree.mark_children()
         try:
             yield

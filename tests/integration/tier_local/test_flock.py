@@ -76,7 +76,7 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
     (dataset := tmp_path / "dataset.json").write_text(json.dumps(rows))
     ports = sdk, ours = reserve_port(), reserve_port()
     options = ["--spec", network.spec_file, "--network", network.file, "--initial-adapter", network.initial]
-    with ProcessTree.create() as tree:
+    with ProcessTree() as tree:
         tree.start(
             [network.plugin.environment.python, network.plugin.code_folder / "own_code.py", dataset, str(sdk)]
         )

@@ -56,7 +56,7 @@ def _main(plan: WorkerPlan) -> int:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with (
         tempfile.TemporaryDirectory(prefix="collegium-workers-") as scratch,
-        ProcessTree.create(scratch_folder=Path(scratch)) as tree,
+        ProcessTree(scratch_folder=Path(scratch)) as tree,
     ):
         inherited = {name: value for name, value in os.environ.items() if name not in LAUNCH_CREDENTIALS}
         own = {

@@ -124,7 +124,7 @@ def _run_agents(plan: WorkerPlan, ticket: bytes, site: socket.socket) -> None:
     """Run the agents until one exits or the site hangs up; close `site` once all have ended."""
     site.setblocking(True)
     # The grace period lets `srun` cancel its job.
-    with site, ProcessTree.create(grace_seconds=_GRACE_SECONDS) as tree:
+    with site, ProcessTree(grace_seconds=_GRACE_SECONDS) as tree:
         agents: list[subprocess.Popen[bytes]] = []
         try:
             for command in build_commands(plan):

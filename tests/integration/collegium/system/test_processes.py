@@ -29,7 +29,7 @@ import os, sys, time
 from pathlib import Path
 from collegium.system.processes import ProcessTree
 parent = os.getppid() if "exit" in sys.argv else None
-tree = ProcessTree.create(exit_with_parent=parent, scratch_folder=Path(sys.argv[1]))
+tree = ProcessTree(exit_with_parent=parent, scratch_folder=Path(sys.argv[1]))
 for _ in range(2):
     tree.start([sys.executable, "-c", {DAEMON!r}], start_new_session=True)
 while len(tree.members()) < 4:
@@ -47,7 +47,7 @@ while os.getppid() == parent:
     time.sleep(0.01)
 from collegium.system.processes import ParentExitedError, ProcessTree
 try:
-    ProcessTree.create(exit_with_parent=parent)
+    ProcessTree(exit_with_parent=parent)
 except ParentExitedError as gone:
     pathlib.Path(sys.argv[1], "said").write_text(str(gone))
 """
@@ -121,7 +121,7 @@ def scratch(tmp_path: Path) -> Path:
 
 
 def test_leaving_the_context_kills_daemons_in_their_own_sessions() -> None:
-    with ProcessTree.create() as tree:
+    with ProcessTree() as tree:
         tree.start([sys.executable, "-c", DAEMON], start_new_session=True)
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
         assert sorted(tree.members()) == sorted(find_marked_processes(tree.identity))
@@ -138,7 +138,7 @@ def test_sigterm_is_sent_first_when_there_is_a_grace_period(tmp_path: Path) -> N
         "print('ready', flush=True)\n"
         "time.sleep(600)"
     )
-    with ProcessTree.create(grace_seconds=DEADLINE_SECONDS) as tree:
+    with ProcessTree(grace_seconds=DEADLINE_SECONDS) as tree:
         daemon = tree.start([sys.executable, "-c", polite], stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         daemon.stdout.readline()
@@ -166,7 +166,7 @@ def test_process_started_during_the_grace_period_also_gets_sigterm(tmp_path: Pat
         "print('ready', flush=True)\n"
         "time.sleep(600)"
     )
-    with ProcessTree.create(grace_seconds=DEADLINE_SECONDS) as tree:
+    with ProcessTree(grace_seconds=DEADLINE_SECONDS) as tree:
         daemon = tree.start([sys.executable, "-c", stubborn], stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         daemon.stdout.readline()
@@ -198,7 +198,7 @@ def test_watchdog_kills_the_tree_when_the_supervisor_is_killed(scratch: Path) ->
 
 
 def test_supervisor_detects_a_killed_watchdog_and_can_still_stop() -> None:
-    with ProcessTree.create() as tree:
+    with ProcessTree() as tree:
         tree.start([sys.executable, "-c", DAEMON])
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
         assert tree.has_watchdog
@@ -240,7 +240,7 @@ def test_command_exits_with_its_parent_even_during_imports() -> None:
 
 @pytest.mark.parametrize("pid", [pytest.param(os.getpid(), id="own"), 1, (1 << 22) - 1, 1 << 40, 0, -1])
 def test_only_the_direct_parent_is_watched(pid: int) -> None:
-    script = f"from collegium.system.processes import ProcessTree; ProcessTree.create(exit_with_parent={pid})"
+    script = f"from collegium.system.processes import ProcessTree; ProcessTree(exit_with_parent={pid})"
     # Started through an intermediate process, so that this test's pid is not the parent's either.
     between = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {script!r}])"
     done = subprocess.run(
@@ -250,7 +250,7 @@ def test_only_the_direct_parent_is_watched(pid: int) -> None:
 
 
 def test_outer_tree_kills_an_inner_tree_and_its_supervisor(scratch: Path) -> None:
-    with ProcessTree.create() as outer:
+    with ProcessTree() as outer:
         supervisor = outer.start(
             [sys.executable, "-c", SUPERVISOR, str(scratch)],
             env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
@@ -265,9 +265,9 @@ def test_outer_tree_kills_an_inner_tree_and_its_supervisor(scratch: Path) -> Non
 
 
 def test_ending_the_inner_tree_spares_the_outer_one() -> None:
-    with ProcessTree.create() as outer:
+    with ProcessTree() as outer:
         bystander = outer.start([sys.executable, "-c", "import time; time.sleep(600)"])
-        with ProcessTree.create() as inner:
+        with ProcessTree() as inner:
             inner.start([sys.executable, "-c", "import time; time.sleep(600)"], env=outer.environment())
             wait_until(lambda: len(inner.members()) == 1, "the inner process runs")
             assert len(outer.members()) == 2
