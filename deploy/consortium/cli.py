@@ -11,6 +11,7 @@ from contracts.protocol.terms import parse_term_assignments
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
 from tier_local.cli.common import CacheOption, TaskArgument, handle_errors
+from tier_local.data.layout import parse_assignments
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
 from tier_local.tasks.task import Task
@@ -37,11 +38,13 @@ def simulate(
     deployed: Annotated[
         bool, typer.Option("--deployed", help="Start NVFlare, Flower, the hub and a chain, as the demo does.")
     ] = False,
-    site_column: Annotated[
-        str | None, typer.Option(help="Names each row's hospital.", rich_help_panel=_PARTITION)
-    ] = None,
-    network_column: Annotated[
-        str | None, typer.Option(help="Names each row's network.", rich_help_panel=_PARTITION)
+    column: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ROLE=NAME",
+            help="Partition by a column: site=Clinic, network=Region. Repeatable. Default: the task's site.",
+            rich_help_panel=_PARTITION,
+        ),
     ] = None,
     networks: Annotated[
         int | None,
@@ -83,11 +86,14 @@ def simulate(
 ) -> None:
     """Train a task in a consortium on this machine, under real hospital policies and the default terms."""
     with handle_errors(as_json):
+        columns = parse_assignments(column, "--column")
+        if columns.keys() - {"site", "network"} or not all(columns.values()):
+            raise InvalidInputError("--column: expected site=NAME or network=NAME; the task names the others")
         run = simulation.simulate(
             Task.load(task, model_cache),
             data[0] if len(data) == 1 else data,
-            site_column=site_column,
-            network_column=network_column,
+            site_column=columns.get("site"),
+            network_column=columns.get("network"),
             networks=networks,
             hospitals=hospitals,
             skew=skew,

@@ -168,8 +168,8 @@ def _place_records(
     if task.spec.training.secure_aggregation and site_column and not network_column:
         raise InvalidInputError(
             f"secure aggregation needs {MIN_MASKING_SITES} hospitals per network, but each value of "
-            f"{site_column!r} would be a network: group them with --network-column, or pass --networks "
-            "to divide the patients at random"
+            f"{site_column!r} would be a network: group them with --column network=NAME (in Python, "
+            "network_column), or pass --networks to divide the patients at random"
         )
     if task.spec.training.secure_aggregation and not (site_column or partitioner.hospitals):
         partitioner = replace(partitioner, hospitals=MIN_MASKING_SITES)

@@ -110,7 +110,7 @@ def test_contradicting_arguments_are_refused(task: collegium.Task) -> None:
     with pytest.raises(collegium.InvalidInputError, match="rounds"):
         collegium.simulate(task, ROWS, rounds=1, terms={"rounds": 2})
     masked = task.update(training={"secure_aggregation": True}, columns={"site": "hospital"})
-    with pytest.raises(collegium.InvalidInputError, match="--network-column"):
+    with pytest.raises(collegium.InvalidInputError, match="--column network="):
         collegium.simulate(masked, pd.DataFrame(ROWS).assign(hospital=["North", "South"] * 300))
 
 
@@ -157,7 +157,10 @@ def test_voters_refuse_a_network_with_swapped_labels(world: LocalWorld, tmp_path
             "--rounds=0",
             "--networks=100",
             "--skew=2",
-            "--site-column=nowhere",
+            "--column=site=nowhere",
+            "--column=network=nowhere",
+            "--column=site=",
+            "--column=nonsense=text",
             "/nowhere",
         ),
         *("--policy=nonsense=1", "--policy=min_records", "--malicious=nobody", "--out=."),
