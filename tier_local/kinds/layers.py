@@ -1,5 +1,6 @@
 """Layers for the models that are trained from scratch, and their export to ONNX."""
 
+import logging
 import warnings
 from collections.abc import Sequence
 from itertools import pairwise
@@ -14,6 +15,11 @@ from tier_local.kinds.features import Scale
 
 HiddenSizes = Annotated[tuple[Annotated[int, Field(ge=1, le=8192)], ...], Field(max_length=16)]
 ONNX_FILE = "model.onnx"
+
+# The exporter warns about each of torchvision's operators that it cannot register. No model here uses one.
+logging.getLogger("torch.onnx._internal.exporter._registration").addFilter(
+    lambda record: not record.getMessage().startswith("torchvision is not installed")
+)
 
 
 class Mlp(nn.Sequential):
