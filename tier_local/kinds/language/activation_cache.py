@@ -83,10 +83,7 @@ class ActivationCache:
     @torch.no_grad()
     def is_exact(self) -> bool:
         """Test on synthetic tokens whether skipping the frozen blocks reproduces a full forward pass."""
-        rows = [
-            Example(np.array(tokens, dtype=np.int32), np.zeros(len(tokens), dtype=np.bool_), 0)
-            for tokens in ([1, 2, 3], [1, 2, 4])
-        ]
+        rows = [Example.from_prompt(np.array(tokens, dtype=np.int32)) for tokens in ([1, 2, 3], [1, 2, 4])]
         try:
             split_BTH = self._run_upper(rows, self._run_lower(rows))
         except ARCHITECTURE_ERRORS:

@@ -65,6 +65,11 @@ class Example:
     stratum: int
     label_offsets: NDArray[np.float64] | None = None
 
+    @classmethod
+    def from_prompt(cls, input_ids: NDArray[np.int32], stratum: int = 0) -> Example:
+        """Return an example without a completion."""
+        return cls(input_ids, np.zeros(len(input_ids), dtype=np.bool_), stratum)
+
     @property
     def length(self) -> int:
         """The number of tokens."""
@@ -198,9 +203,10 @@ class Encoder:
         last = int(self._tokenize(text[: self._end_of_turn(text)])[0][-1])
         return last if last in self._tokenizer.added_tokens_decoder else None
 
-    def _encode_record(self, record: Record) -> Example | None:
+    def encode_untruncated(self, record: Record) -> Example:
+        """Tokenize all of a record. Raises `InvalidInputError` if the template rejects it."""
         if isinstance(self._data, ChoicesData):
-            return self._encode_classification(self._data, record)
+            return Example.from_prompt(self.encode_prompt(record.messages), record.stratum)
         if isinstance(self._data, TextData):
             tokens = self._tokenize(self._append_eos(self._escape(record.messages[0].content)))[0]
             if len(tokens) < 2:
@@ -208,15 +214,34 @@ class Encoder:
             return Example(tokens, np.arange(len(tokens)) > 0, record.stratum)
         return self._encode_chat(record)
 
+    def count_tokens(self, example: Example) -> int:
+        """Return the length that `max_tokens` limits: the example's, plus that of the longest label."""
+        return example.length + max(map(len, self.label_token_ids), default=0)
+
+    def truncate(self, record: Record, full: Example) -> Example | None:
+        """Fit the result of `encode_untruncated` into `max_tokens`; None if the record must be skipped."""
+        limit = self._data.max_tokens
+        if self.count_tokens(full) <= limit:
+            return full
+        if self._data.too_long == "skip":
+            return None
+        if not isinstance(self._data, ChoicesData):
+            cut = Example(full.input_ids[:limit], full.loss_mask[:limit], full.stratum)
+            return cut if cut.loss_mask.any() else None
+        data, text = self._data, record.messages[-1].content
+
+        def shorten(characters: int) -> Example:
+            prompt = self._render_prompt(data, text[:characters])
+            return Example.from_prompt(self._tokenize(prompt)[0], record.stratum)
+
+        # Characters do not map to tokens one to one, so bisect for the longest prefix that fits.
+        characters = bisect_right(range(len(text)), limit, key=lambda n: self.count_tokens(shorten(n))) - 1
+        return shorten(characters) if characters > 0 else None
+
     def _encode_within_limit(self, record: Record) -> tuple[Example, int] | None:
         """Return the example and its completion's length before truncation; None if it must be skipped."""
-        if (full := self._encode_record(record)) is None:
-            return None
-        limit, completion_length = self._data.max_tokens, int(full.loss_mask.sum())
-        if full.length <= limit:
-            return full, completion_length
-        cut = Example(full.input_ids[:limit], full.loss_mask[:limit], full.stratum)
-        return (cut, completion_length) if self._data.too_long == "cut" and cut.loss_mask.any() else None
+        example = self.truncate(record, full := self.encode_untruncated(record))
+        return None if example is None else (example, int(full.loss_mask.sum()))
 
     def _encode_chat(self, record: Record) -> Example:
         """Tokenize a chat, training on every assistant turn."""
@@ -276,24 +301,6 @@ class Encoder:
             return start, end + stop.end()
         ending = self._render(masked[: index + 1]).partition(_PLACEHOLDER)[2]
         return start, end + len(ending) if after.startswith(ending) else end
-
-    def _encode_classification(self, data: ChoicesData, record: Record) -> Example | None:
-        limit = data.max_tokens - max(map(len, self.label_token_ids))
-        text = record.messages[-1].content
-
-        def prompt(characters: int) -> NDArray[np.int32]:
-            return self._tokenize(self._render_prompt(data, text[:characters]))[0]
-
-        tokens = prompt(len(text))
-        if len(tokens) > limit:
-            if data.too_long == "skip":
-                return None
-            # Characters do not map to tokens one to one, so bisect for the longest prefix that fits.
-            characters = bisect_right(range(len(text)), limit, key=lambda length: len(prompt(length))) - 1
-            if characters < 1:
-                return None
-            tokens = prompt(characters)
-        return Example(tokens, np.zeros(len(tokens), dtype=np.bool_), record.stratum)
 
     def _render_prompt(self, data: ChoicesData, text: str) -> str:
         return self._render(self._prompt_messages(data, text), add_generation_prompt=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +11,7 @@ import torch
 from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
+from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_strata
@@ -33,9 +34,9 @@ from tier_local.kinds.language import generation, public_init
 from tier_local.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.export import export_model
-from tier_local.kinds.language.inspection import RecordInspector
 from tier_local.kinds.language.layouts import ConversationLayout
 from tier_local.kinds.language.model import CausalLmModel
+from tier_local.kinds.language.objectives import NextTokenObjective
 from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
 from tier_local.kinds.language.synthetic import build_synthetic_conversation
@@ -81,18 +82,24 @@ class CausalLm(TaskKind[Example]):
 
     def inspect(self, record: Record) -> Inspection:
         """Count a record's tokens."""
-        return self._inspector.inspect(record)
+        full = self.encoder.encode_untruncated(record)
+        is_skipped = self.encoder.truncate(record, full) is None
+        return Inspection(tokens=self.encoder.count_tokens(full), is_skipped=is_skipped)
 
     def preview(self, layout: ConversationLayout, line: bytes, *, is_synthetic: bool) -> str:
         """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
         if is_synthetic:
             conversation = build_synthetic_conversation(line, self.data, "options" in layout.columns)
             line = conversation.to_json_line(self.data)
-        return self._inspector.preview(line)
-
-    @cached_property
-    def _inspector(self) -> RecordInspector:
-        return RecordInspector(self.data, self.tokenizer)
+        full = self.encoder.encode_untruncated(record := RecordReader(self.data).record(line))
+        example = self.encoder.truncate(record, full) or full
+        row = NextTokenObjective(self.encoder.label_token_ids).training_row(example)
+        parts = []
+        for is_target, span in groupby(range(row.length), key=lambda index: row.loss_mask[index]):
+            tokens = row.input_ids[list(span)].tolist()
+            text = self.tokenizer.decode(tokens, clean_up_tokenization_spaces=False)
+            parts.append(f"⟦{text}⟧" if is_target else text)
+        return sanitize_text("".join(parts))
 
     def require_fits(self, spec: TaskSpec) -> None:
         """Compare `max_tokens`, plus virtual tokens, with the model's context length."""
@@ -219,7 +226,7 @@ class CausalLm(TaskKind[Example]):
         else:
             prompt = self.encoder.encode_prompt(record.messages[:-1] or record.messages)
             fits = len(prompt) < self.data.max_tokens
-            examples = [Example(prompt, np.zeros(len(prompt), dtype=np.bool_), 0)] if fits else []
+            examples = [Example.from_prompt(prompt)] if fits else []
         if not examples:
             _reject(f"longer than max_tokens ({self.data.max_tokens})")
         return examples[0], row.patient

@@ -18,13 +18,13 @@ from transformers import PreTrainedTokenizerFast
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
 from contracts.task.defaults import Settings, merge_settings
 from tier_local.data.cells import merge_spellings, normalize_label
-from tier_local.data.records import InvalidRecordError
+from tier_local.data.records import MAX_RECORD_BYTES, InvalidRecordError, Message, Record, RecordReader
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import DraftRequest
 from tier_local.kinds.features import round_shares
 from tier_local.kinds.language.chat_templates import split_reasoning
-from tier_local.kinds.language.inspection import UNLIMITED_TOKENS, RecordInspector
+from tier_local.kinds.language.encoding import Encoder
 from tier_local.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.kinds.language.untrained_tokens import find_untrained_tokens
 from tier_local.models.auto_class import load_config, resolve_auto_class
@@ -52,8 +52,10 @@ _MIN_COVERAGE = 0.9
 _FROZEN_A_RATE = 0.008
 _TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
 """Assumed without data. An admin who knows better changes the steps when drafting a task."""
-_PROBE = Conversation(({"role": "user", "content": "Why?"}, {"role": "assistant", "content": "So."}))
-_ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
+_UNLIMITED_TOKENS = MAX_RECORD_BYTES
+"""A `max_tokens` that no record exceeds."""
+_PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
+_ANY_CHAT = ChatData(kind="chat", max_tokens=_UNLIMITED_TOKENS)
 
 
 @dataclass
@@ -131,7 +133,7 @@ def _assume_chats(model: Path) -> Settings:
         "max_tokens": min(_TEMPLATE_TOKENS, get_context_length(model) or _TEMPLATE_TOKENS),
     }
     try:
-        RecordInspector(_ANY_CHAT, load_tokenizer(model)).tokenize(_PROBE.to_json_line(_ANY_CHAT))
+        Encoder(load_tokenizer(model), _ANY_CHAT).encode_untruncated(_PROBE)
     except InvalidInputError:
         data["template"] = "plain"
     return {"hospital_size": _TEMPLATE_RECORDS, "data": data}
@@ -155,7 +157,7 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
     tokens, prompt_lengths = np.array(lengths).T
     needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
     rounded = math.ceil(np.percentile(needed, 99) / _TOKENS_STEP) * _TOKENS_STEP
-    max_tokens = min(rounded, get_context_length(model) or UNLIMITED_TOKENS)
+    max_tokens = min(rounded, get_context_length(model) or _UNLIMITED_TOKENS)
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
     if (fitting := np.mean(tokens <= max_tokens)) < _MIN_COVERAGE:
         section["too_long"] = "cut"
@@ -182,14 +184,15 @@ def _sample_lengths(
 ) -> tuple[LanguageData, list[tuple[int, int]], set[int]]:
     """Build the `data` section; also return a sample's (total, prompt) lengths and its common token ids."""
     data = _build_data_spec(stats, template)
-    inspector = RecordInspector(data, tokenizer)
+    encoder, reader = Encoder(tokenizer, data), RecordReader(data)
     lengths, rejected, used = [], Counter[str](), Counter[int]()
     stride = stats.records // _SAMPLE_RECORDS + 1
     for conversation in islice(_conversations(layouts, Counter()), 0, None, stride):
         try:
-            tokens, prompt_length, token_ids = inspector.tokenize(conversation.to_json_line(data))
-            lengths.append((tokens, prompt_length))
-            used.update(token_ids)
+            example = encoder.encode_untruncated(reader.record(conversation.to_json_line(data)))
+            prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
+            lengths.append((encoder.count_tokens(example), prompt_length))
+            used.update(set(example.input_ids.tolist()))
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
     if not lengths:
@@ -232,13 +235,13 @@ def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None
 def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> LanguageData:
     """Build the spec's `data` section, without a token limit."""
     if "note" in stats.roles:
-        return TextData(kind="text", max_tokens=UNLIMITED_TOKENS)
+        return TextData(kind="text", max_tokens=_UNLIMITED_TOKENS)
     labels = stats.labels()
     if labels is None:
         return ChatData(
             kind="chat",
             template=template,
-            max_tokens=UNLIMITED_TOKENS,
+            max_tokens=_UNLIMITED_TOKENS,
             strata=_frequent_names(stats.strata, stats.records),
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
@@ -252,7 +255,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
     return ChoicesData(
         kind="choices",
         template=template,
-        max_tokens=UNLIMITED_TOKENS,
+        max_tokens=_UNLIMITED_TOKENS,
         system=stats.system or None,
         prompt="{text}" + hint,
         labels=labels,

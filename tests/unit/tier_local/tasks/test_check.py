@@ -93,6 +93,7 @@ class FixedLayoutKind(CausalLm):
 
     def __init__(self, data: Any, tokenizer: Any) -> None:
         self.data, self.tokenizer = data, tokenizer
+        self.encoder = Encoder(self.tokenizer, data)
 
     def detect_layout(self, file: RowFile, columns: Any) -> ConversationLayout:
         if isinstance(self.data, ChoicesData):
