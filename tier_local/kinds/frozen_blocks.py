@@ -3,8 +3,8 @@
 Shapes: B examples, T tokens, H hidden size.
 """
 
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from itertools import takewhile
 from typing import Any
 
@@ -27,27 +27,21 @@ class FrozenBlockCache:
         self._outputs: dict[tuple[int, bytes], Tensor] = {}
         self._size_bytes = 0
 
-    @contextmanager
-    def skip_blocks(self, model: Any, rows: Sequence[Tensor]) -> Iterator[None]:
+    def skip_blocks(self, model: Any, rows: Sequence[Tensor]) -> AbstractContextManager[None]:
         """Make the frozen blocks return their cached output for a batch, given its unpadded token ids."""
-        blocks, frozen = [], []
-        if isinstance(model, PeftModel) and model.config.model_type in _MODEL_TYPES and rows[0].is_cpu:
-            blocks = list(get_blocks(model))
-            frozen = list(takewhile(_is_frozen, blocks))
-        with ExitStack() as patches:
-            if frozen:
-                outputs = [self._run(model, blocks[len(frozen) :], row) for row in rows]
-                hidden_BTH = pad_sequence(outputs, batch_first=True)
-                for block in frozen:
-                    patches.enter_context(patch_forward(block, lambda *_, **__: hidden_BTH))
-            yield
+        if not (isinstance(model, PeftModel) and model.config.model_type in _MODEL_TYPES and rows[0].is_cpu):
+            return nullcontext()
+        blocks = list(get_blocks(model))
+        if not (frozen := list(takewhile(_is_frozen, blocks))):
+            return nullcontext()
+        outputs = [self._run(model, blocks[len(frozen) :], row) for row in rows]
+        hidden_BTH = pad_sequence(outputs, batch_first=True)
+        return patch_forward(frozen, lambda *_, **__: hidden_BTH)
 
     def _run(self, model: Any, adapted: Sequence[nn.Module], input_ids_T: Tensor) -> Tensor:
         if (key := (len(adapted), input_ids_T.numpy().tobytes())) in self._outputs:
             return self._outputs[key]
-        with ExitStack() as patches:
-            for block in adapted:
-                patches.enter_context(patch_forward(block, lambda hidden_1TH, *_, **__: hidden_1TH))
+        with patch_forward(adapted, lambda hidden_1TH, *_, **__: hidden_1TH):
             # One text at a time, so that rounding does not depend on which others were cached.
             hidden_TH: Tensor = model.get_base_model().base_model(input_ids_T[None]).last_hidden_state[0]
         if self._size_bytes < _MAX_BYTES:

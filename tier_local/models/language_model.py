@@ -9,7 +9,7 @@ Shapes: B batch size, T sequence length, H hidden size, N selected positions, V 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -284,11 +284,11 @@ class LanguageModel:
         output = self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))
         head = self._model.get_output_embeddings()
         with ExitStack() as patches:
-            patches.enter_context(patch_forward(self._decoder, lambda *_args, **_options: output))
+            patches.enter_context(patch_forward([self._decoder], lambda *_args, **_options: output))
             # A subclass, such as a quantized layer, may store its weights differently.
             if token_ids_S is not None and type(head) is torch.nn.Linear:
                 needed_S = torch.unique(token_ids_S).to(hidden_NH.device)
-                patches.enter_context(patch_forward(head, partial(_project_onto, head, needed_S)))
+                patches.enter_context(patch_forward([head], partial(_project_onto, head, needed_S)))
             # The model requires input ids, but the stubbed decoder ignores them.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
             logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
@@ -296,14 +296,16 @@ class LanguageModel:
 
 
 @contextmanager
-def patch_forward(module: nn.Module, forward: Callable[..., object]) -> Iterator[None]:
-    """Replace a module's `forward` method for the duration of the context."""
+def patch_forward(modules: Sequence[nn.Module], forward: Callable[..., object]) -> Iterator[None]:
+    """Replace the `forward` method of some modules for the duration of the context."""
     # The instance attribute shadows the class's method until it is deleted.
-    module.forward = forward
+    for module in modules:
+        module.forward = forward
     try:
         yield
     finally:
-        del module.forward
+        for module in modules:
+            del module.forward
 
 
 def _project_onto(head: nn.Linear, token_ids_S: Tensor, hidden: Tensor) -> Tensor:

@@ -13,7 +13,6 @@ Shapes: B batch size, T sequence length, H hidden size.
 
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
 
 import numpy as np
 import torch
@@ -123,10 +122,8 @@ class ActivationCache:
         hidden = pad_sequence(states, batch_first=True).to(self._device)
         if (packed := self._model.pack(input_ids_BT)) is not None:
             hidden = packed.pack(hidden, input_ids_BT >= 0)
-        with ExitStack() as patches:
-            output = (hidden, None) if self._returns_tuples else hidden
-            for block in self._blocks:
-                patches.enter_context(patch_forward(block, lambda *_args, **_options: output))
+        output = (hidden, None) if self._returns_tuples else hidden
+        with patch_forward(self._blocks, lambda *_args, **_options: output):
             return self._model.hidden_states(input_ids_BT)
 
     def _input_ids(self, rows: Sequence[Example]) -> Tensor:
