@@ -110,15 +110,13 @@ class CausalLmModel(TaskModel[Example]):
         hidden_NH = _gather(hidden_BTH, positions)
         # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
         leaf_NH = hidden_NH.detach().requires_grad_()
-        all_weights_N = torch.from_numpy(weights_B[positions.rows]).to(self.device)
+        weights_N = torch.from_numpy(weights_B[positions.rows]).to(self.device)
         token_losses = []
-        places = torch.from_numpy(positions.rows), torch.from_numpy(positions.positions)
-        chunks = _chunks(leaf_NH, self._targets(positions), all_weights_N, *places)
-        for chunk_NH, targets_N, weights_N, rows_N, positions_N in chunks:
-            rows = [batch[row] for row in rows_N.tolist()]
-            scores = self._objective.adjust(self._scores(chunk_NH), rows, positions_N.tolist())
+        for chunk, scores, targets_N in self._score_chunks(leaf_NH, positions):
+            rows = [batch[row] for row in positions.rows[chunk]]
+            scores = self._objective.adjust(scores, rows, positions.positions[chunk].tolist())
             losses_N = cross_entropy(scores, targets_N, reduction="none")
-            (losses_N * weights_N).sum().backward()  # type: ignore[no-untyped-call]
+            (losses_N * weights_N[chunk]).sum().backward()  # type: ignore[no-untyped-call]
             token_losses.append(losses_N.detach().double().cpu().numpy())
         hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
         return np.bincount(positions.rows, np.concatenate(token_losses)) / np.bincount(positions.rows)
@@ -176,9 +174,7 @@ class CausalLmModel(TaskModel[Example]):
                         if self._activations is None
                         else self._activations.hidden_states([rows[index] for index in indices])
                     )
-                    self._accumulate(
-                        metrics[name], indices, hidden_BTH, self._objective.target_positions(batch)
-                    )
+                    self._accumulate(metrics[name], indices, hidden_BTH, batch)
                 done += len(indices) * len(group)
                 progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
         return metrics
@@ -235,24 +231,26 @@ class CausalLmModel(TaskModel[Example]):
             and round_examples >= _MIN_CACHED_EPOCHS * examples
         )
 
-    def _scores(self, hidden_NH: Tensor) -> Tensor:
-        return self._objective.select_logits(self._model.logits(hidden_NH, self._objective.scored_tokens))
+    def _score_chunks(
+        self, hidden_NH: Tensor, positions: TargetPositions
+    ) -> Iterator[tuple[slice, Tensor, Tensor]]:
+        """Yield chunks of the positions whose logits take little memory, with their scores and targets."""
+        objective, targets_N = self._objective, torch.from_numpy(positions.targets).to(self.device)
+        for start in range(0, len(targets_N), _LOGITS_CHUNK_SIZE):
+            chunk = slice(start, start + _LOGITS_CHUNK_SIZE)
+            scores = objective.select_logits(self._model.logits(hidden_NH[chunk], objective.scored_tokens))
+            yield chunk, scores, targets_N[chunk]
 
     def _accumulate(
-        self,
-        metrics: _LossAccumulator,
-        indices: Sequence[int],
-        hidden_BTH: Tensor,
-        target_positions: TargetPositions,
+        self, metrics: _LossAccumulator, indices: Sequence[int], hidden_BTH: Tensor, batch: Batch
     ) -> None:
-        hidden_NH = _gather(hidden_BTH, target_positions)
-        rows_N = torch.from_numpy(np.array(indices)[target_positions.rows])
-        for chunk_NH, targets_N, chunk_rows_N in _chunks(hidden_NH, self._targets(target_positions), rows_N):
-            scores_N = self._scores(chunk_NH)
-            losses_N = cross_entropy(scores_N, targets_N, reduction="none")
-            metrics.add(chunk_rows_N.numpy(), losses_N.double().cpu().numpy())
+        positions = self._objective.target_positions(batch)
+        rows_N = np.array(indices)[positions.rows]
+        for chunk, scores, targets_N in self._score_chunks(_gather(hidden_BTH, positions), positions):
+            losses_N = cross_entropy(scores, targets_N, reduction="none")
+            metrics.add(rows_N[chunk], losses_N.double().cpu().numpy())
             if self._objective.scored_tokens is not None:
-                metrics.label_logits |= zip(chunk_rows_N.tolist(), scores_N.cpu().numpy(), strict=True)
+                metrics.label_logits |= zip(rows_N[chunk].tolist(), scores.cpu().numpy(), strict=True)
 
     def _load(
         self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
@@ -264,9 +262,6 @@ class CausalLmModel(TaskModel[Example]):
 
     def _input_ids(self, batch: Batch) -> Tensor:
         return torch.from_numpy(batch.input_ids).to(self.device)
-
-    def _targets(self, target_positions: TargetPositions) -> Tensor:
-        return torch.from_numpy(target_positions.targets).to(self.device)
 
 
 class _LossAccumulator:
@@ -301,9 +296,3 @@ def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
     rows = torch.from_numpy(target_positions.rows).to(hidden_BTH.device)
     positions = torch.from_numpy(target_positions.positions).to(hidden_BTH.device)
     return hidden_BTH[rows, positions]
-
-
-def _chunks(*tensors_N: Tensor) -> Iterator[list[Tensor]]:
-    """Split the positions into chunks whose logits take little memory."""
-    for start in range(0, len(tensors_N[0]), _LOGITS_CHUNK_SIZE):
-        yield [each[start : start + _LOGITS_CHUNK_SIZE] for each in tensors_N]
