@@ -63,6 +63,6 @@ def find_linear_layers(model: PreTrainedModel, selected: Sequence[int]) -> list[
     ]
 
 
-def matches_module_name(name: str, wanted: str) -> bool:
-    """Return whether the dotted module name equals `wanted` or ends with `.wanted`."""
-    return name == wanted or name.endswith(f".{wanted}")
+def select_modules(names: Sequence[str], endings: Sequence[str]) -> list[str]:
+    """Return the dotted module names whose last parts are one of `endings`."""
+    return [name for name in names if any(f".{name}".endswith(f".{each}") for each in endings)]

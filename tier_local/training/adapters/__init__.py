@@ -35,7 +35,7 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
         case PromptTuning() | PTuning() | PrefixTuning():
             return virtual_tokens.attach(model, spec)
         case FullFineTuning():
-            return full.attach(model)
+            return full.FullWeights(model)
 
 
 def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> dict[str, FloatArray]:
@@ -56,8 +56,21 @@ def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> 
     Raises:
         InvalidInputError: The method does not support this model, or a trial backward pass fails.
     """
+    random = np.random.RandomState(seed)
     try:
-        attached = _attach_and_initialize(spec, model, np.random.RandomState(seed))
+        attached = attach(model, spec)
+        match spec:
+            case Lora():
+                lora.initialize(attached, random)
+            case PromptTuning():
+                virtual_tokens.initialize_prompt(attached, model, random)
+            case PTuning():
+                virtual_tokens.initialize_encoder(attached, random)
+            case PrefixTuning():
+                virtual_tokens.initialize_prefix(attached, model, random)
+            case Ia3() | FullFineTuning():
+                # Already initialized by `attach`: scaling vectors of one, or weight deltas of zero.
+                pass
         _check_backward_pass(attached, model)
     except ARCHITECTURE_ERRORS as error:
         if is_out_of_memory(error):
@@ -67,25 +80,6 @@ def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> 
             f"method ({summarize_error(error)})"
         ) from error
     return attached.extract()
-
-
-def _attach_and_initialize(
-    spec: Adapter, model: PreTrainedModel, random: np.random.RandomState
-) -> AttachedAdapter:
-    attached = attach(model, spec)
-    match spec:
-        case Lora():
-            lora.initialize(attached, random)
-        case PromptTuning():
-            virtual_tokens.initialize_prompt(attached, model, random)
-        case PTuning():
-            virtual_tokens.initialize_encoder(attached, random)
-        case PrefixTuning():
-            virtual_tokens.initialize_prefix(attached, model, random)
-        case Ia3() | FullFineTuning():
-            # Already initialized by `attach`: scaling vectors of one, or weight deltas of zero.
-            pass
-    return attached
 
 
 def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> None:

@@ -23,14 +23,13 @@ class FullWeights(AttachedAdapter):
     """All weights of a model, presented as an adapter of deltas.
 
     Args:
-        model: The model to train. Its parameters are made trainable.
-        base: A second copy of the model, which is never modified.
+        model: The model to train, loaded from a local folder. Its parameters are made trainable.
     """
 
-    def __init__(self, model: PreTrainedModel, base: PreTrainedModel) -> None:
+    def __init__(self, model: PreTrainedModel) -> None:
         self.module = model
         self.parameters = dict(model.named_parameters())
-        self._base = dict(base.named_parameters())
+        self._base = dict(load_model_as_stored(Path(model.name_or_path)).named_parameters())
         model.requires_grad_(True)
 
     def load(self, tensors: Tensors | None) -> None:
@@ -63,8 +62,3 @@ class FullWeights(AttachedAdapter):
     def _difference(self, name: str) -> memoryview:
         difference = self.parameters[name].detach().cpu() - self._base[name].detach()
         return memoryview(difference.float().flatten().numpy())
-
-
-def attach(model: PreTrainedModel) -> FullWeights:
-    """Make all weights of `model` trainable. The model must have been loaded from a local folder."""
-    return FullWeights(model, load_model_as_stored(Path(model.name_or_path)))

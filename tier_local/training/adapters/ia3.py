@@ -7,7 +7,7 @@ from transformers import PreTrainedModel
 
 from contracts.task.adapter import Ia3
 from tier_local.errors import InvalidInputError
-from tier_local.models.blocks import find_linear_layers, matches_module_name, resolve_block_indices
+from tier_local.models.blocks import find_linear_layers, resolve_block_indices, select_modules
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
 
 _KEY_VALUE_MODULES = ("k_proj", "v_proj", "kv_b_proj", "qkv_proj", "Wqkv", "query_key_value", "c_attn")
@@ -24,8 +24,7 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     """
     selected = resolve_block_indices(model, spec.layers_to_transform)
     linear = find_linear_layers(model, selected)
-    outputs = [name for name in linear if any(matches_module_name(name, end) for end in _KEY_VALUE_MODULES)]
-    inputs = [name for name in linear if any(matches_module_name(name, end) for end in _FEEDFORWARD_MODULES)]
+    outputs, inputs = select_modules(linear, _KEY_VALUE_MODULES), select_modules(linear, _FEEDFORWARD_MODULES)
     if not outputs or not inputs:
         raise InvalidInputError(
             f"IA³ does not support the layer names of {model.config.model_type} models; use LoRA"

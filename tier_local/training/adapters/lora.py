@@ -11,7 +11,7 @@ from transformers import PreTrainedModel
 
 from contracts.task.adapter import Lora
 from tier_local.errors import InvalidInputError
-from tier_local.models.blocks import find_linear_layers, matches_module_name, resolve_block_indices
+from tier_local.models.blocks import find_linear_layers, resolve_block_indices, select_modules
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
 
 _LORA_A = ".lora_A.weight"
@@ -98,11 +98,9 @@ def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
     if spec.target_modules == "all_linear":
         return linear
     for wanted in spec.target_modules:
-        if not any(matches_module_name(name, wanted) for name in linear):
+        if not select_modules(linear, [wanted]):
             available = sorted({name.rsplit(".", 1)[-1] for name in linear})
             raise InvalidInputError(
                 f"the selected blocks have no linear layer {wanted!r}; available: {', '.join(available)}"
             )
-    return [
-        name for name in linear if any(matches_module_name(name, wanted) for wanted in spec.target_modules)
-    ]
+    return select_modules(linear, spec.target_modules)
