@@ -11,11 +11,13 @@ import random
 import string
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import date
 from functools import cached_property
 from pathlib import Path
 
 import numpy as np
 import torch
+from jinja2 import Environment, PackageLoader, StrictUndefined
 from numpy.typing import NDArray
 from pydantic import BaseModel
 
@@ -231,3 +233,38 @@ class LeakageAudit:
         prompts = [[canary.prompt] for canary in self._canaries]
         texts = self._kind.generate(self._learner.model, adapter, prompts, _MAX_SECRET_TOKENS)
         return sum(canary.secret in text for canary, text in zip(self._canaries, texts, strict=True))
+
+
+def summarize_report(result: AuditResult) -> str:
+    """Return the findings in a few plain sentences."""
+    verdict = "better than" if _beats_chance(result) else "no better than"
+    text = (
+        f"The attack did {verdict} guessing at telling which {result.unit}s were trained on "
+        f"(AUC {result.auc:.2f}; guessing reaches up to {0.5 + result.chance_margin:.2f})."
+    )
+    if result.epsilon_lower_bound > 0:
+        text += " Its most confident guesses were right more often than chance explains."
+    if result.canaries:
+        text += f" The model repeated {result.extracted_canaries} of {result.canaries} planted secrets."
+    if result.heldout_loss_nats >= result.base_loss_nats:
+        text += " Training did not improve the model on other records."
+    return text
+
+
+def render_report(spec: TaskSpec, result: AuditResult, source: str) -> str:
+    """Return a self-contained HTML page for a data protection officer. `source` names the records."""
+    templates = Environment(
+        loader=PackageLoader("tier_local", "evaluation"), autoescape=True, undefined=StrictUndefined
+    )
+    return templates.get_template("leakage_report.html").render(
+        spec=spec,
+        source=source,
+        result=result,
+        summary=summarize_report(result),
+        has_leaked=_beats_chance(result) or result.epsilon_lower_bound > 0 or result.extracted_canaries > 0,
+        today=date.today(),
+    )
+
+
+def _beats_chance(result: AuditResult) -> bool:
+    return result.auc > 0.5 + result.chance_margin

@@ -46,8 +46,7 @@ def audit(
     privacy budget is spent. The result is evidence, not a guarantee.
     """
     from tier_local.data.records import TRAINING_FILE, read_records
-    from tier_local.evaluation.leakage_audit import LeakageAudit
-    from tier_local.evaluation.leakage_report import render_report, summarize_report
+    from tier_local.evaluation.leakage_audit import LeakageAudit, render_report, summarize_report
     from tier_local.files import mmap_copy
     from tier_local.report import ADAPTER_FILE
 
