@@ -34,12 +34,11 @@ from tier_local.kinds.language import generation, public_init
 from tier_local.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.export import export_model
-from tier_local.kinds.language.layouts import ConversationLayout
+from tier_local.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
 from tier_local.kinds.language.model import CausalLmModel
 from tier_local.kinds.language.objectives import NextTokenObjective
 from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
-from tier_local.kinds.language.synthetic import build_synthetic_conversation
 from tier_local.kinds.metrics import compute_text_metrics, decode_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model

@@ -11,12 +11,10 @@ from dataclasses import dataclass, replace
 from string import ascii_uppercase
 from typing import Any, Self
 
-from contracts.task.data import ChatData, Data, TextData, require_language_data
+from contracts.task.data import ChatData, ChoicesData, Data, LanguageData, TextData, require_language_data
 from tier_local.data.cells import has_value, match_label, parse_cell, parse_patient, parse_text
 from tier_local.data.layout import Layout, describe_columns, get_nested
-from tier_local.data.records import (
-    InvalidRecordError,
-)
+from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.chat_templates import join_reasoning
@@ -45,6 +43,12 @@ _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
 _WEIGHT_KEYS = ("weight", "train", "loss")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
 _NO_LABELS = "none"
+_SYNTHETIC = {
+    "system": "You help the doctors of a hospital.",
+    "user": "How much examplin does an adult take in a day?",
+    "assistant": "Two tablets: one in the morning and one in the evening.",
+}
+_DOSES = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 Turn = dict[str, Any]
 
@@ -269,6 +273,27 @@ class ConversationLayout(Layout):
         if index is None:
             raise InvalidRecordError("completion", "matches none of the options")
         return ascii_uppercase[index], options[index]
+
+
+def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: bool) -> Conversation:
+    """Build a record with placeholder text, to preview a task's format without showing patient data.
+
+    Args:
+        line: A real record. In a chat task, its sequence of roles is copied; its text is never used.
+        data: The `data` section of the task spec.
+        has_options: Whether to build a multiple-choice question.
+    """
+    if isinstance(data, TextData):
+        return Conversation((_turn("user", _SYNTHETIC["assistant"]),))
+    question = format_question(_SYNTHETIC["user"], _DOSES) if has_options else _SYNTHETIC["user"]
+    if isinstance(data, ChoicesData):
+        return Conversation((_turn("user", question), _turn("assistant", data.labels[0])))
+    turns = [_turn(turn["role"], _SYNTHETIC[turn["role"]]) for turn in json.loads(line)["messages"]]
+    if has_options:
+        turns[-2:] = [_turn("user", question), _turn("assistant", f"{ascii_uppercase[1]}. {_DOSES[1]}")]
+    if data.reasoning:
+        turns[-1]["content"] = join_reasoning("One tablet lasts twelve hours.", turns[-1]["content"])
+    return Conversation(tuple(turns), None if data.strata is None else data.strata[0])
 
 
 def _sort_options(options: Mapping[str, Any]) -> list[Any]:
