@@ -131,17 +131,13 @@ def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
 def _parse_pubmedqa(row: Mapping[str, Any]) -> tuple[str, int, str]:
     """Return a PubMedQA row's contexts and question, the number of labels, and the correct label."""
     match row:
-        case {"QUESTION": str(question), "CONTEXTS": [*contexts], "final_decision": answer}:
-            pass
-        case {"question": str(question), "context": {"contexts": [*contexts]}, "final_decision": answer}:
-            pass
-        case {"question": str(question), "contexts": [*contexts], "answer": answer}:
-            pass
-        case _:
-            raise ValueError
-    if answer not in _PUBMEDQA_LABELS:
-        raise ValueError
-    return "\n".join([*contexts, question]), len(_PUBMEDQA_LABELS), answer
+        case (
+            {"QUESTION": str(question), "CONTEXTS": [*contexts], "final_decision": answer}
+            | {"question": str(question), "context": {"contexts": [*contexts]}, "final_decision": answer}
+            | {"question": str(question), "contexts": [*contexts], "answer": answer}
+        ) if answer in _PUBMEDQA_LABELS:
+            return "\n".join([*contexts, question]), len(_PUBMEDQA_LABELS), answer
+    raise ValueError
 
 
 def _parse_multiple_choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
