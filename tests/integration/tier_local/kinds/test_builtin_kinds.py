@@ -1,5 +1,6 @@
 """Every built-in kind from its draft to its export, which must predict what the trained model does."""
 
+import logging
 import re
 from contextlib import chdir
 from pathlib import Path
@@ -19,6 +20,7 @@ from tests.support.kind_data import make_images, make_sentences, make_series, ma
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.evaluation import intervals
+from tier_local.kinds.layers import save_onnx
 from tier_local.kinds.registry import load_kind
 from tier_local.models import model_cache
 from tier_local.run import Run
@@ -127,3 +129,12 @@ def run_card(folder: Path, row: dict[str, Any]) -> Any:
     with chdir(folder), torch.no_grad():
         exec(code.replace("Your text", row.get("text", "")), names)
     return names["outputs"]
+
+
+def test_onnx_export_logs_no_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    # PyTorch's loggers do not propagate to the root.
+    monkeypatch.setattr(logging.getLogger("torch.onnx"), "handlers", [caplog.handler])
+    save_onnx(torch.nn.Linear(2, 1).eval(), [2], "", tmp_path)
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
