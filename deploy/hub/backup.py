@@ -11,7 +11,7 @@ from pydantic import BaseModel, ValidationError
 
 from collegium.cli.output import bad_input
 from collegium.system.files import PARTIAL_PREFIX, sync_folder
-from collegium.system.privileges import create_folders, require_root_only
+from collegium.system.privileges import Account, acting_as, create_folders, require_root_only
 from collegium.web.errors import NotFoundError
 from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment, raise_for_other_version
@@ -23,7 +23,7 @@ from deploy.hub.settings_file import CA_FILE
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.cli.server import require_no_restore
-from orchestrator.cli.system_users import SystemUser, acting_as, find_service_user
+from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.errors import DigestMismatchError
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
@@ -113,7 +113,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
     return backup
 
 
-def _read_as(user: SystemUser | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
+def _read_as(user: Account | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
     """Yield an artifact's chunks, each read as ``user``; the caller writes them as root."""
     with acting_as(user):
         chunks = store.chunks(digest)
@@ -125,7 +125,7 @@ def _read_as(user: SystemUser | None, store: ArtifactStore, digest: str) -> Iter
         yield chunk
 
 
-def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, SystemUser | None]]:
+def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, Account | None]]:
     """Return path, mode and owner of the hub's keys, secrets and certificates, by file name in a key backup.
 
     Files that the settings do not name are left out; the others need not exist.

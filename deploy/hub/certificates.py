@@ -22,9 +22,8 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
-from collegium.system.privileges import require_root_only
+from collegium.system.privileges import Account, acting_as, require_root_only
 from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file
-from orchestrator.cli.system_users import SystemUser, acting_as
 
 _CLOCK_SKEW = timedelta(days=1)
 _INTERNAL_LIFETIME = timedelta(days=3650)
@@ -64,7 +63,7 @@ def ensure_ca(file: Path) -> bool:
 
 
 def ensure_certificate(
-    file: Path, hosts: tuple[str, ...], ca_file: Path | None, owner: SystemUser | None = None
+    file: Path, hosts: tuple[str, ...], ca_file: Path | None, owner: Account | None = None
 ) -> bool:
     """Write a TLS server certificate if it is missing or outdated, and create its private key if necessary.
 
@@ -174,7 +173,7 @@ def _alternative_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host.encode("idna").decode())
 
 
-def _ensure_key(file: Path, owner: SystemUser | None = None) -> ec.EllipticCurvePrivateKey:
+def _ensure_key(file: Path, owner: Account | None = None) -> ec.EllipticCurvePrivateKey:
     if not file.exists():
         key = ec.generate_private_key(ec.SECP256R1())
         install_file(

@@ -17,6 +17,7 @@ from collegium.cli.output import (
     exit_with_checks,
     print_status,
 )
+from collegium.system.privileges import acting_as
 from deploy.hub.components import Component, exec_component, listen_addresses
 from deploy.hub.errors import translate_errors
 from deploy.hub.units import TARGET
@@ -180,7 +181,7 @@ def start(
     from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
     from orchestrator.cli.server import require_hardened_settings, require_no_restore
-    from orchestrator.cli.system_users import acting_as, find_service_user
+    from orchestrator.cli.system_users import find_service_user
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
@@ -212,7 +213,7 @@ def backup(
 ) -> CommandResult:
     """Back up the hub; it may keep running. Store the keys separately from the data."""
     from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
-    from orchestrator.cli.system_users import acting_as, find_service_user
+    from orchestrator.cli.system_users import find_service_user
 
     settings, config = _load_hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]

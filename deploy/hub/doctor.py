@@ -27,6 +27,7 @@ from collegium.system.checks import (
     note,
     ok,
 )
+from collegium.system.privileges import acting_as
 from contracts.digests import sha256_digest
 from deploy.hub import certificates, steps
 from deploy.hub.chain import check_chain, read_relayer_address
@@ -39,7 +40,7 @@ from deploy.hub.proxy import ProxySettings
 from deploy.hub.superlink_client import fetch_superlink_nodes
 from deploy.hub.units import render_units
 from orchestrator.cli.server import require_no_restore, require_schema
-from orchestrator.cli.system_users import PROXY, SUPERLINK, acting_as, become, find_service_user
+from orchestrator.cli.system_users import PROXY, SUPERLINK, become, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files

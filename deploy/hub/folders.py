@@ -1,6 +1,7 @@
 """The hub's folder layout, and creation of files and folders with the right owner and mode."""
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -8,8 +9,8 @@ from sqlalchemy import make_url
 
 from collegium.cli.output import bad_input
 from collegium.system.files import atomic_writer
-from collegium.system.privileges import open_folder, require_root_only, resolve_folder
-from orchestrator.cli.system_users import SUPERLINK, SystemUser, acting_as, find_service_user
+from collegium.system.privileges import Account, acting_as, open_folder, require_root_only, resolve_folder
+from orchestrator.cli.system_users import SUPERLINK, find_service_user
 from orchestrator.settings import Settings
 
 PUBLIC_MODE, PRIVATE_MODE = 0o644, 0o600
@@ -72,7 +73,7 @@ def make_folders(settings: Settings) -> None:
     coordinator = require_setting(settings.coordinator_token_file, "coordinator_token_file").parent
     if hub is not None and superlink is not None:
         # Setgid: files that the worker writes here get the SuperLink's group.
-        make_folder(coordinator, 0o2750, SystemUser(hub.name, hub.uid, superlink.gid))
+        make_folder(coordinator, 0o2750, replace(hub, gid=superlink.gid))
     keys = (
         file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
     )
@@ -81,7 +82,7 @@ def make_folders(settings: Settings) -> None:
             make_folder(folder, 0o700, hub)
 
 
-def make_folder(folder: Path, mode: int, owner: SystemUser | None = None) -> None:
+def make_folder(folder: Path, mode: int, owner: Account | None = None) -> None:
     """Create a folder with the given owner and mode, or set them on an existing empty one.
 
     A folder with contents keeps its owner and mode.
@@ -109,7 +110,7 @@ def make_folder(folder: Path, mode: int, owner: SystemUser | None = None) -> Non
                 os.fchmod(descriptor, mode)
 
 
-def install_file(file: Path, data: bytes, mode: int, owner: SystemUser | None = None) -> None:
+def install_file(file: Path, data: bytes, mode: int, owner: Account | None = None) -> None:
     """Write a file atomically, with the given mode and owner.
 
     Args:
@@ -133,6 +134,7 @@ def install_file(file: Path, data: bytes, mode: int, owner: SystemUser | None = 
             new.write(data)
 
 
-def _user_if_owner(folder: Path, user: SystemUser | None) -> SystemUser | None:
+def _user_if_owner(folder: Path, user: Account | None) -> Account | None:
     """Return the user if the folder is theirs: root then works in it with their privileges."""
-    return user if user is not None and folder.exists() and folder.stat().st_uid == user.uid else None
+    # Looked up again, because a new file's group may be one that its owner is not in.
+    return Account.lookup(user.uid) if user and folder.exists() and folder.stat().st_uid == user.uid else None

@@ -14,6 +14,7 @@ from sqlalchemy import delete, select
 from collegium.chain.client import EndpointPool
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
+from collegium.system.privileges import acting_as
 from collegium.system.settings_file import read_values
 from collegium.web.audit_context import build_local_context
 from collegium.web.errors import NotFoundError
@@ -31,7 +32,7 @@ from orchestrator.audit.tables import AuditEpoch, AuditLogRow
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.cli.server import restore_marker, trust_ca_file
-from orchestrator.cli.system_users import acting_as, find_service_user
+from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import DatabaseUnavailableError, DigestMismatchError
 from orchestrator.composition import open_artifacts, open_database

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from sqlalchemy import select
 
 from collegium.cli.output import bad_input
+from collegium.system.privileges import Account, acting_as
 from collegium.system.setup import ensure_system_user
 from collegium.web.audit_context import audit_as, build_local_context
 from contracts.protocol.deployment import Deployment
@@ -23,7 +24,7 @@ from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
 from deploy.hub.units import render_units
 from orchestrator.audit.service import AuditedDatabase
 from orchestrator.cli.server import audit_local_operation, require_schema
-from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, SystemUser, acting_as, find_service_user
+from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
 from orchestrator.database.engine import open_engine
@@ -55,7 +56,7 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
         if settings.user is None:
             install_file(config, text, PRIVATE_MODE)
         else:
-            install_file(config, text, 0o640, SystemUser("root", 0, grp.getgrnam(settings.user).gr_gid))
+            install_file(config, text, 0o640, Account("root", 0, grp.getgrnam(settings.user).gr_gid, ()))
         yield f"the settings: {config}"
 
 

@@ -8,6 +8,7 @@ import typer
 
 from collegium.cli.output import bad_input
 from collegium.cli.profile import read_selected_hub
+from collegium.system.privileges import acting_as
 from collegium.system.text_file import read_text
 from orchestrator.cli.server import ConfigOption, load_hub_settings
 from orchestrator.common.settings_file import settings_file
@@ -55,7 +56,7 @@ def open_hub(
     if url is None and (settings := load_local_settings()) is not None:
         url = settings.local_url
         if token_file is None:
-            from orchestrator.cli.system_users import acting_as, find_service_user
+            from orchestrator.cli.system_users import find_service_user
 
             # Read it as the hub's user, who could otherwise link it to a secret of root's and receive that
             # through the API.

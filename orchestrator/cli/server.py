@@ -13,6 +13,7 @@ import typer
 
 from collegium.cli.output import CommandError, bad_input, exit_on_error
 from collegium.system.garbage_collection import restore_full_collections
+from collegium.system.privileges import acting_as
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -105,7 +106,7 @@ def as_hub_user(settings: "Settings") -> Iterator[None]:
     Raises:
         CommandError: The schema is outdated, or a database error occurred in the block.
     """
-    from orchestrator.cli.system_users import acting_as, find_service_user
+    from orchestrator.cli.system_users import find_service_user
 
     with translate_database_errors(), acting_as(find_service_user(settings)):
         require_schema(settings)

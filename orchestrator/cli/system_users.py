@@ -5,29 +5,17 @@ Without the `user` setting, every service runs as the user who starts it.
 
 import os
 import pwd
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.cli.output import bad_input
-from collegium.system import privileges
+from collegium.system.privileges import Account, drop_privileges
 from orchestrator.settings import Settings
 
 HUB, SUPERLINK, PROXY = "", "-superlink", "-proxy"
 """Suffixes of the user names. Only the `HUB` user can read the relayer's key and the database."""
 
 
-@dataclass(frozen=True)
-class SystemUser:
-    """An operating system account."""
-
-    name: str
-    uid: int
-    gid: int
-
-
-def find_service_user(settings: Settings, suffix: str = HUB) -> SystemUser | None:
+def find_service_user(settings: Settings, suffix: str = HUB) -> Account | None:
     """Look up the system user that one of the hub's services runs as.
 
     Args:
@@ -48,25 +36,11 @@ def find_service_user(settings: Settings, suffix: str = HUB) -> SystemUser | Non
     except KeyError:
         message = f"the system user {settings.user}{suffix} does not exist: run `collegium hub init` as root"
         raise bad_input(message, "no_user") from None
-    return SystemUser(entry.pw_name, entry.pw_uid, entry.pw_gid)
+    return Account.lookup(entry.pw_uid)
 
 
-@contextmanager
-def acting_as(user: SystemUser | None) -> Iterator[None]:
-    """Access files and the database as `user` inside the block; do nothing if it is None.
-
-    Raises:
-        CommandError: The user cannot read this Python installation.
-    """
-    try:
-        with privileges.acting_as(privileges.Account.lookup(user.uid) if user else None):
-            yield
-    except privileges.InstallationUnreadableError as error:
-        raise bad_input(str(error), error.code) from error
-
-
-def become(user: SystemUser | None) -> None:
+def become(user: Account | None) -> None:
     """Permanently drop root privileges to `user`; do nothing if it is None."""
     if user is not None:
-        privileges.drop_privileges(privileges.Account.lookup(user.uid), Path("/nonexistent"))
+        drop_privileges(user, Path("/nonexistent"))
         os.chdir("/")

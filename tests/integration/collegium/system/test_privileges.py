@@ -28,6 +28,7 @@ from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_contex
 from collegium.machine import commands as machine
 from collegium.system import privileges
 from collegium.system.privileges import (
+    Account,
     UnsafePathError,
     become_owner,
     find_owner,
@@ -287,7 +288,7 @@ def test_init_rejects_a_folder_behind_a_users_symlink(root_folder: Path) -> None
         with pytest.raises(UnsafePathError):
             machine.make_folder(folder, USER.pw_name)
         with pytest.raises(UnsafePathError):
-            folders.make_folder(folder, 0o700, folders.SystemUser(OTHER.pw_name, OTHER.pw_uid, OTHER.pw_gid))
+            folders.make_folder(folder, 0o700, Account.lookup(OTHER.pw_uid))
     assert (root_folder / "roots").stat().st_uid == 0
 
 
