@@ -160,7 +160,6 @@ def _send(
     """Sign a message as the group's owner, send it to the registry, and return the group's new state."""
     from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
-    from collegium.chain.bindings import encode_function
     from collegium.chain.errors import ContractRevertError
     from tier_global.cli.settings import open_settings
     from tier_global.cli.transaction import transact
@@ -180,7 +179,6 @@ def _send(
     settings = open_settings(files.config)
     owner_key = owner_key or read_key(settings.key_file)
     chain = connect_chain(settings)
-    deployment = chain.deployment
 
     group = _read_group(chain, settings.address)
     if owner_key.address != group.owner:
@@ -198,10 +196,9 @@ def _send(
             **addresses,
         }
     )
-    signature = message.sign(deployment.registry_domain, owner_key.reveal())
-    data = encode_function("Registry", function, message, signature)
+    signature = message.sign(chain.deployment.registry_domain, owner_key.reveal())
     try:
-        transact(chain.rpc, deployment.chain_id, deployment.registry, data, payer_key or owner_key)
+        transact(chain, payer_key or owner_key, "Registry", function, message, signature)
     except ContractRevertError as error:
         remedy = _REMEDIES.get(error.reason, "check the group with `collegium node group show`")
         raise NodeRefusalError("chain_refused", f"the registry refused ({error.reason}): {remedy}") from error

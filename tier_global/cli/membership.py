@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.chain.bindings import encode_function
 from collegium.chain.errors import ContractRevertError
 from collegium.system.clock import SystemClock
 from collegium.system.retry import call_with_retry
@@ -249,9 +248,8 @@ class Member:
         if isinstance(self.relayer, HttpHub):
             self.relayer.submit(message, signature)
             return
-        data = encode_function(contract, function, message, signature)
         try:
-            transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
+            transact(self.chain, self.relayer, contract, function, message, signature)
         except ContractRevertError as error:
             raise NodeRefusalError(
                 "chain_refused", f"the contract call {function} reverted: {error.reason}"

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 
-from collegium.chain.bindings import encode_function
 from collegium.chain.errors import ContractRevertError
 from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
@@ -52,10 +51,9 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
     signature = (
         [] if isinstance(message, Opening | Reveal) else [build_signer(config, deployment).sign(message)]
     )
-    data = encode_function("Rounds", _FUNCTION[type(message)], message, *signature)
     kind = type(message).__name__.lower()
     try:
-        transaction = transact(chain.rpc, deployment.chain_id, deployment.rounds, data, payer)
+        transaction = transact(chain, payer, "Rounds", _FUNCTION[type(message)], message, *signature)
     except ContractRevertError as error:
         if error.reason != "AlreadySent":
             raise NodeRefusalError(
