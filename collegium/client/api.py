@@ -1,9 +1,9 @@
 """The typed client of the hub's REST API."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import Any, BinaryIO, TypeVar
 
 from collegium.client import artifacts
 from collegium.client.errors import HubRejectedError
@@ -71,9 +71,7 @@ class Client(Session):
 
     def submit_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
         """Send a governance action to the hub, with the council signatures collected so far."""
-        return parse_response(
-            GovernanceActionResponse, self.post("/v1/governance-actions", file.model_dump(mode="json"))
-        )
+        return self._post(GovernanceActionResponse, "/v1/governance-actions", file.model_dump(mode="json"))
 
     def discard_action(self, digest: str) -> None:
         """Remove a pending governance action from the hub."""
@@ -89,13 +87,11 @@ class Client(Session):
             name: Its display name.
         """
         body = {"node": node, "signer": signer, "group": group, "name": name}
-        return parse_response(GovernanceActionResponse, self.post("/v1/nodes", body))
+        return self._post(GovernanceActionResponse, "/v1/nodes", body)
 
     def create_task(self, *, name: str, terms: Terms) -> GovernanceActionResponse:
         """Draft the governance action that creates a task. Upload its spec and initial adapter first."""
-        return parse_response(
-            GovernanceActionResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()})
-        )
+        return self._post(GovernanceActionResponse, "/v1/tasks", {"name": name, "terms": terms.model_dump()})
 
     def pause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
         """Draft the governance action that pauses a task. It takes effect once the council has signed it.
@@ -106,9 +102,7 @@ class Client(Session):
             task: The task's number.
             if_match: An ETag; the request fails if the task has changed since.
         """
-        return parse_response(
-            GovernanceActionResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match)
-        )
+        return self._post(GovernanceActionResponse, f"/v1/tasks/{task}/pause", if_match=if_match)
 
     def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
         """Draft the governance action that resumes a paused task once the council has signed it.
@@ -128,9 +122,7 @@ class Client(Session):
             task: The task's number.
             if_match: An ETag; the request fails if the task has changed since.
         """
-        return parse_response(
-            GovernanceActionResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match)
-        )
+        return self._post(GovernanceActionResponse, f"/v1/tasks/{task}/cancellation", if_match=if_match)
 
     # Nodes
 
@@ -171,7 +163,7 @@ class Client(Session):
             The stored withdrawal, with the models that it affects.
         """
         body = {"task": task, "first_round": first_round, "records": records}
-        return parse_response(WithdrawalResponse, self.post(f"/v1/nodes/{node}/withdrawals", body))
+        return self._post(WithdrawalResponse, f"/v1/nodes/{node}/withdrawals", body)
 
     # Tasks
 
@@ -311,7 +303,7 @@ class Client(Session):
             ttl_s: How long the invite is valid.
         """
         body = {"network": network, "group": group, "ttl_s": ttl_s}
-        return parse_response(InviteResponse, self.post("/v1/enrolments/invites", body))
+        return self._post(InviteResponse, "/v1/enrolments/invites", body)
 
     def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentDecisionResponse:
         """Approve an enrolment and draft the governance action that admits its node.
@@ -322,19 +314,15 @@ class Client(Session):
                 for example by phone. If given, the hub approves only if it matches.
         """
         body = {"check_number": check_number}
-        return parse_response(
-            EnrolmentDecisionResponse, self.post(f"/v1/enrolments/{enrolment}/approval", body)
-        )
+        return self._post(EnrolmentDecisionResponse, f"/v1/enrolments/{enrolment}/approval", body)
 
     def end_enrolment(self, enrolment: int) -> EnrolmentDecisionResponse:
         """End an approved enrolment and draft the governance action that dismisses its node."""
-        return parse_response(EnrolmentDecisionResponse, self.post(f"/v1/enrolments/{enrolment}/end"))
+        return self._post(EnrolmentDecisionResponse, f"/v1/enrolments/{enrolment}/end")
 
     def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Reject an enrolment with a reason."""
-        return parse_response(
-            EnrolmentResponse, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason})
-        )
+        return self._post(EnrolmentResponse, f"/v1/enrolments/{enrolment}/refusal", {"reason": reason})
 
     # Tokens
 
@@ -367,11 +355,11 @@ class Client(Session):
             read_only: Allow only operations that change nothing. Such a token may outlive an operator's own.
         """
         body = {"name": name, "role": role, "ttl_s": ttl_s, "node": node, "operations": operations}
-        return parse_response(TokenSecretResponse, self.post("/v1/tokens", body | {"read_only": read_only}))
+        return self._post(TokenSecretResponse, "/v1/tokens", body | {"read_only": read_only})
 
     def rotate_token(self, token: int) -> TokenSecretResponse:
         """Replace a token's secret. The old secret stops working at once."""
-        return parse_response(TokenSecretResponse, self.post(f"/v1/tokens/{token}/rotation"))
+        return self._post(TokenSecretResponse, f"/v1/tokens/{token}/rotation")
 
     def revoke_token(self, token: int | None = None) -> None:
         """Revoke the token with this ID, or by default the one that this client uses."""
@@ -385,9 +373,7 @@ class Client(Session):
 
     def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookSecretResponse:
         """Register a URL to receive future events, optionally only those of certain ``kinds``."""
-        return parse_response(
-            WebhookSecretResponse, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)})
-        )
+        return self._post(WebhookSecretResponse, "/v1/webhooks", {"url": url, "kinds": list(kinds)})
 
     def delete_webhook(self, webhook: int) -> None:
         """Delete a webhook."""
@@ -399,9 +385,7 @@ class Client(Session):
 
     def replay_delivery(self, webhook: int, delivery: int) -> DeliveryResponse:
         """Send a webhook delivery again."""
-        return parse_response(
-            DeliveryResponse, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay")
-        )
+        return self._post(DeliveryResponse, f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay")
 
     # Sessions
 
@@ -415,7 +399,12 @@ class Client(Session):
 
     def dashboard_ticket(self) -> TicketResponse:
         """Create a single-use link that signs a browser in to the dashboard."""
-        return parse_response(TicketResponse, self.post("/dashboard/tickets"))
+        return self._post(TicketResponse, "/dashboard/tickets")
+
+    def _post(
+        self, model: type[Item], path: str, body: Mapping[str, Any] | None = None, if_match: str | None = None
+    ) -> Item:
+        return parse_response(model, self.post(path, body, if_match=if_match))
 
     def _list(self, model: type[Item], path: str, **query: str | int | None) -> Iterator[Item]:
         return (parse_response(model, item) for item in self.items(path, **query))
