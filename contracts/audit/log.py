@@ -4,7 +4,7 @@ See ``hash_chain`` for how rows are linked. Merkle leaves are hashed twice, so t
 passed off as a leaf.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import IO, Annotated, Literal, Self
 
 from eth_abi.abi import encode
@@ -13,7 +13,6 @@ from pydantic import BaseModel, ConfigDict, Field, StringConstraints, Validation
 from pydantic_core import from_json
 
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER, ChainedRow, next_number, next_previous_hash
-from contracts.audit.merkle import merkle_root
 from contracts.digests import ZERO_DIGEST, Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address
@@ -109,3 +108,15 @@ def epoch_root(rows: Iterable[AuditRow]) -> str:
         rows: At least one row, in order.
     """
     return "0x" + merkle_root([row.leaf() for row in rows]).hex()
+
+
+def merkle_root(leaves: Sequence[bytes]) -> bytes:
+    """Return the root of a tree for OpenZeppelin's ``MerkleProof``: keccak256 over sorted pairs.
+
+    There must be at least one leaf. Leaves keep their order, and an unpaired last node moves up unchanged.
+    """
+    layer = list(leaves)
+    while len(layer) > 1:
+        pairs = (sorted(layer[at : at + 2]) for at in range(0, len(layer), 2))
+        layer = [keccak(b"".join(pair)) if len(pair) == 2 else pair[0] for pair in pairs]
+    return layer[0]

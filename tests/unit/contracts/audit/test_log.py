@@ -6,8 +6,7 @@ import json
 import pytest
 from eth_utils.crypto import keccak
 
-from contracts.audit.log import AuditEntry, AuditRow, InvalidAuditRowError, epoch_root
-from contracts.audit.merkle import merkle_root
+from contracts.audit.log import AuditEntry, AuditRow, InvalidAuditRowError, epoch_root, merkle_root
 from contracts.digests import ZERO_DIGEST
 
 ENTRY = AuditEntry(
