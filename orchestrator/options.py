@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from orchestrator.identity.single_sign_on import RoleMap
+from orchestrator.identity.single_sign_on import RoleGrant
 from orchestrator.web.access.api_limits import Limits
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class AppOptions:
     artifact_daily_bytes: int = ARTIFACT_DAILY_BYTES
     artifact_retention_days: int = ARTIFACT_RETENTION_DAYS
     hub_ca: str | None = None
-    roles: RoleMap = field(default_factory=RoleMap)
+    roles: dict[str, RoleGrant] = field(default_factory=dict)
 
     @property
     def is_https(self) -> bool:

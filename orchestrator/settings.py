@@ -18,7 +18,7 @@ from collegium.system.settings_file import read_values
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.settings_file import settings_file
-from orchestrator.identity.single_sign_on import RoleMap
+from orchestrator.identity.single_sign_on import parse_grant
 from orchestrator.options import ARTIFACT_DAILY_BYTES, ARTIFACT_RETENTION_DAYS, NODE_GAS_DAILY, AppOptions
 from orchestrator.web.access.api_limits import Limits
 
@@ -186,7 +186,7 @@ class Settings(BaseSettings):
     def app_options(self) -> AppOptions:
         """Build the web application's options. Raises `SettingsError`."""
         try:
-            roles = RoleMap.parse(self.oidc_roles)
+            roles = {group: parse_grant(text) for group, text in self.oidc_roles.items()}
             limits = Limits(requests=self.rate_limit, processes=self.api_processes)
         except ValueError as error:
             raise SettingsError(

@@ -13,7 +13,7 @@ from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
 from orchestrator.dashboard.sign_in import render_sign_in_page, render_signed_in_page
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import OidcAttempt
+from orchestrator.identity.single_sign_on import OidcAttempt, find_grant
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.principal import Principal
@@ -89,7 +89,7 @@ def _authenticate(
         raise UnauthenticatedError("this sign-in has expired or was started in another browser; try again")
     user = provider.finish(attempt, _redirect_url(services), code, issuer)
     try:
-        grant = services[AppOptions].roles.grant_for(user)
+        grant = find_grant(services[AppOptions].roles, user)
     except NotAllowedError:
         services[UserService].revoke_provider_access(user)
         raise

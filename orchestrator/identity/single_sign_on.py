@@ -50,32 +50,19 @@ class RoleGrant:
     node: str | None = None
 
 
-@dataclass(frozen=True)
-class RoleMap:
-    """Maps role claim values to roles. The first match, in the order of the settings, wins."""
-
-    grants: tuple[tuple[str, RoleGrant], ...] = ()
-
-    @classmethod
-    def parse(cls, mapping: Mapping[str, str]) -> Self:
-        """Parse a mapping from identity provider groups to roles, or raise `ValueError`.
-
-        Example: `{"it-staff": "admin", "clinic": "operator:0x…"}`.
-        """
-        return cls(tuple((value, _grant(text)) for value, text in mapping.items()))
-
-    def grant_for(self, identity: OidcIdentity) -> RoleGrant:
-        """Return the user's role, or raise `NotAllowedError` if none of their groups has one."""
-        for value, grant in self.grants:
-            if value in identity.values:
-                return grant
-        raise NotAllowedError("your account has no role at this hub; ask the consortium's admin for a group")
+def find_grant(roles: Mapping[str, RoleGrant], identity: OidcIdentity) -> RoleGrant:
+    """Return the role of the first group in `roles` that the user is in, or raise `NotAllowedError`."""
+    for group, grant in roles.items():
+        if group in identity.values:
+            return grant
+    raise NotAllowedError("your account has no role at this hub; ask the consortium's admin for a group")
 
 
 _OPERATOR = re.compile(r"operator:(0x[0-9a-fA-F]{40})")
 
 
-def _grant(text: str) -> RoleGrant:
+def parse_grant(text: str) -> RoleGrant:
+    """Parse `admin`, `auditor` or `operator:0x…`, or raise `ValueError`."""
     if match := _OPERATOR.fullmatch(text):
         return RoleGrant("operator", TypeAdapter(Address).validate_python(match[1]))
     if text in ("admin", "auditor"):

@@ -12,13 +12,13 @@ import httpx
 
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.identity.oidc import OidcProvider
-from orchestrator.identity.single_sign_on import RoleMap
+from orchestrator.identity.single_sign_on import parse_grant
 
 CLIENT_SECRET = "a secret of the tests' own provider"
 PROVIDER = Path(__file__).with_suffix(".js")
 NODE = "0x" + "11" * 20
 GROUPS = {"ada": ["staff", "consortium-admins"], "olga": ["aare-it"], "carl": ["staff"]}
-ROLES = RoleMap.parse({"consortium-admins": "admin", "aare-it": f"operator:{NODE}"})
+ROLES = {"consortium-admins": parse_grant("admin"), "aare-it": parse_grant(f"operator:{NODE}")}
 DEADLINE_S = 60.0
 
 

@@ -31,7 +31,7 @@ _ROWS = 50
 def show_users(ctx: PageContextDep, after: After = 0) -> Response:
     """List users, and the mapping from identity provider groups to roles."""
     page, options = ctx.services[UserService].list((after,), _ROWS), ctx.services[AppOptions]
-    groups = () if options.identity_provider is None else options.roles.grants
+    groups = () if options.identity_provider is None else tuple(options.roles.items())
     with ctx.read_consortium() as consortium:
         counts = dict(
             consortium.unit.execute(select(UserRecord.role, func.count()).group_by(UserRecord.role)).all()

@@ -27,7 +27,7 @@ from orchestrator.dashboard.html_route import SESSION_COOKIE
 from orchestrator.dashboard.single_sign_on import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity, RoleGrant, RoleMap
+from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity, RoleGrant, parse_grant
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from tests.oidc.provider import CLIENT_SECRET, NODE, ROLES, provider_at, running_provider
@@ -355,4 +355,4 @@ def test_client_secret_is_not_exposed() -> None:
 @pytest.mark.parametrize("grant", ["coordinator", "operator", "operator:0x12", "root", ""])
 def test_forbidden_role_cannot_be_mapped_from_a_group(grant: str) -> None:
     with pytest.raises(ValueError, match="is none of"):
-        RoleMap.parse({"group": grant})
+        parse_grant(grant)
