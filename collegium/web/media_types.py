@@ -35,16 +35,7 @@ class JsonRequest(Request):
         """Convert an unread request into a `JsonRequest`, which limits the body's size and nesting."""
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
-    async def body(self) -> bytes:
-        """Read and cache the request body, up to the default size limit.
-
-        Raises:
-            TooLargeError: The body is too large.
-            RequestTimeoutError: It did not arrive in time.
-        """
-        return await self.body_within(BODY_LIMIT_BYTES)
-
-    async def body_within(self, limit_bytes: int) -> bytes:
+    async def body(self, limit_bytes: int = BODY_LIMIT_BYTES) -> bytes:
         """Read and cache the request body, up to `limit_bytes`.
 
         Raises:

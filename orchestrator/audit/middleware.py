@@ -12,6 +12,7 @@ from eth_utils.address import is_address, to_checksum_address
 from pydantic_core import from_json
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers
+from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from collegium.web.audit_context import AuditAction, AuditContext, audit_as
@@ -22,7 +23,7 @@ from contracts.digests import is_digest, sha256_digest
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.service import mask_digest
 from orchestrator.web.access.addresses import normalize_address
-from orchestrator.web.authorization import get_operation_id
+from orchestrator.web.authorization import get_client_address, get_operation_id
 from orchestrator.web.queueing import disconnected_while_queued
 
 _READING = ("GET", "HEAD", "OPTIONS")
@@ -75,7 +76,9 @@ class _Request:
     """Collects a request's details for the audit log. The router completes its scope later."""
 
     def __init__(self, scope: Scope, receive: Receive, keeps_body: bool) -> None:
-        self.context = AuditContext(self.action, account=_network(scope))
+        self.context = AuditContext(
+            self.action, account=normalize_address(get_client_address(Request(scope)))
+        )
         self._scope = scope
         self._receive = receive
         self._may_change = scope["method"] not in _READING
@@ -144,11 +147,6 @@ class _Request:
             is_upload = self._may_change and isinstance(digest, str) and is_digest(digest)
             return mask_digest(digest) if is_upload else None
         return sha256_digest(self._body) if self._body else None
-
-
-def _network(scope: Scope) -> str:
-    client = scope.get("client")
-    return normalize_address(client[0]) if client else "unknown"
 
 
 def _number(value: object) -> int | None:

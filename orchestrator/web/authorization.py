@@ -45,7 +45,7 @@ class OpenRoute(JsonRoute):
         async def handle_in_slot(plain_request: Request) -> Response:
             request = JsonRequest.wrap(plain_request)
             # Read the body first, so that a slow client cannot hold a slot.
-            await request.body_within(ANONYMOUS_BODY_LIMIT_BYTES)
+            await request.body(ANONYMOUS_BODY_LIMIT_BYTES)
             slot = get_services(request)[RequestSlots].for_anonymous(get_client_address(request))
             return await run_in_slot(request.scope, slot, partial(handle, request))
 

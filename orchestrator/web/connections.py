@@ -26,7 +26,12 @@ from collegium.web.problems import problem_response
 from contracts.api.identity import Role
 from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, URL_LIMIT_BYTES
+from orchestrator.web.header_limits import (
+    HEADERS_LIMIT_BYTES,
+    HEADERS_TOO_LARGE,
+    MAX_HEADERS,
+    URL_LIMIT_BYTES,
+)
 from orchestrator.web.queueing import CONNECTION
 
 HEADER_TIMEOUT_S = 10.0
@@ -40,7 +45,6 @@ MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 2048, "coordinator": 2048, "opera
 _HEAD_LIMIT_BYTES = HEADERS_LIMIT_BYTES + URL_LIMIT_BYTES
 _SWEEP_INTERVAL_S = 1.0
 _BEHIND_A_PROXY = "behind a proxy"
-_TOO_LARGE = f"a request has at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
 _errors = logging.getLogger("uvicorn.error.connections")
 _errors.setLevel(logging.ERROR)
 
@@ -164,8 +168,6 @@ class Connections:
             loop.call_later(_SWEEP_INTERVAL_S, self._sweep, loop)
 
     def _is_proxy(self, address: str) -> bool:
-        if not self._proxies:
-            return False
         try:
             parsed = ip_address(address)
         except ValueError:
@@ -265,7 +267,7 @@ class Connection(HttpToolsProtocol):
     def send_400_response(self, msg: str) -> None:
         """Reject a malformed or oversized request with a problem document."""
         if self._is_too_large:
-            self._refuse(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, "head_too_large", _TOO_LARGE)
+            self._refuse(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, "head_too_large", HEADERS_TOO_LARGE)
         else:
             self._refuse(HTTPStatus.BAD_REQUEST, "bad_request", "malformed HTTP request")
 

@@ -10,6 +10,7 @@ URL_LIMIT_BYTES = 1 << 13
 MAX_PARAMETERS = 64
 HEADERS_LIMIT_BYTES = 1 << 14
 MAX_HEADERS = 100
+HEADERS_TOO_LARGE = f"a request has at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
 
 
 class HeaderLimitMiddleware:
@@ -43,6 +44,5 @@ def _refused(scope: Scope) -> tuple[HTTPStatus, str] | None:
             # none.
             headers[place] = (name, value.replace(b"\\", b""))
     if size_bytes > HEADERS_LIMIT_BYTES or len(headers) > MAX_HEADERS:
-        limit = f"at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
-        return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request has {limit}"
+        return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, HEADERS_TOO_LARGE
     return None
