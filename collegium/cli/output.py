@@ -44,14 +44,21 @@ class CommandError(Exception):
         message: The cause and the remedy.
         code: Stable error code for the JSON envelope. Default: the exit code's name.
         exit_code: The process exit code.
+        details: More fields for the envelope's `error` object.
     """
 
     def __init__(
-        self, message: str, *, code: str | None = None, exit_code: ExitCode = ExitCode.FAILED
+        self,
+        message: str,
+        *,
+        code: str | None = None,
+        exit_code: ExitCode = ExitCode.FAILED,
+        details: Mapping[str, object] | None = None,
     ) -> None:
         super().__init__(message)
         self.code = code or exit_code.name.lower()
         self.exit_code = exit_code
+        self.details = details or {}
 
 
 def bad_input(message: str, code: str = "bad_input") -> CommandError:
@@ -254,7 +261,7 @@ def _call(function: Callable[..., Any], values: Mapping[str, object]) -> Any:
 
 
 def _fail_with(error: CommandError, as_json: bool) -> NoReturn:
-    fail(error.exit_code, str(error), as_json, {"code": error.code})
+    fail(error.exit_code, str(error), as_json, {"code": error.code, **error.details})
 
 
 def _from_hub_error(error: HubError) -> CommandError:

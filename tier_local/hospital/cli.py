@@ -6,7 +6,7 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -16,13 +16,14 @@ import typer
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import (
     CommandError,
+    CommandGroup,
+    CommandResult,
     JsonOption,
     bad_input,
     exit_with_checks,
-    print_result,
     print_status,
 )
-from collegium.machine.errors import exit_on_error
+from collegium.machine.errors import exit_on_error, translate_errors
 from collegium.machine.maintenance_cli import build_maintenance_app
 from collegium.machine.token_cli import audit_command, build_token_app
 
@@ -31,10 +32,17 @@ if TYPE_CHECKING:
     from tier_local.hospital.operations import Hospital, Withdrawal
     from tier_local.provisioning.hospital import HospitalSettings
 
-app = typer.Typer(help="Set up, check and run a hospital's site.", add_completion=False, no_args_is_help=True)
+app = CommandGroup(
+    translate_errors,
+    help="Set up, check and run a hospital's site.",
+    add_completion=False,
+    no_args_is_help=True,
+)
 app.add_typer(build_token_app("hospital"), name="token")
 app.add_typer(build_maintenance_app("hospital", "tier_local.hospital.maintenance"))
-plugin_app = typer.Typer(help="Approve, list and revoke the code that tasks bring.", no_args_is_help=True)
+plugin_app = CommandGroup(
+    translate_errors, help="Approve, list and revoke the code that tasks bring.", no_args_is_help=True
+)
 app.add_typer(plugin_app, name="plugin")
 
 _MAX_OPT_OUT_BYTES = 256 << 20
@@ -60,7 +68,7 @@ class HospitalPart(StrEnum):
     API = "api"
 
 
-@app.command()
+@app.result_command("init")
 def init(
     name: Annotated[str | None, typer.Option(help="The hospital's name, as its network lists it.")] = None,
     network: Annotated[str | None, typer.Option(help="The network's name.")] = None,
@@ -97,8 +105,7 @@ def init(
     ] = None,
     user: Annotated[str | None, typer.Option(help="The site's system user (as root, with --folder).")] = None,
     start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
     from collegium.http.proxies import apply_proxy_settings
     from collegium.machine.api.store import ApiStore
@@ -123,65 +130,64 @@ def init(
 
     service = ServiceOptions(proxy_url, api_port)
     is_system_install = folder is None and os.geteuid() == 0
-    with exit_on_error(as_json):
-        if start:
-            require_systemd(is_system_install=is_system_install)
-        home = resolve_folder(folder or default_folder("hospital"))
-        file = home / hospitals.SETTINGS_FILE
-        # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
-        text, records = None, data_folder and data_folder.absolute()
-        if not file.exists():
-            real = (records or home / "records").resolve()
-            text = hospitals.render_settings(
-                {
-                    "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
-                    "network": option_or_prompt(network, "--network", "the network's name"),
-                    "ca_fingerprint": option_or_prompt(
-                        ca_fingerprint, "--ca-fingerprint", "the fingerprint of the network's CA"
-                    ),
-                    # Store paths inside the site's folder as relative, so that the folder can be moved.
-                    "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
-                    "model_cache": model_cache and model_cache.resolve(),
-                    "threads": threads or min(256, len(os.sched_getaffinity(0))),
-                    "device": device,
-                    **service.build_settings("hospital"),
-                }
-            )
-        make_folder(home, user or ("collegium-hospital" if is_system_install else None))
-        hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
-        if text is None:
-            service.require_unchanged(file, hospital.proxy_url, hospital.api)
-            require_unchanged(
-                file,
-                {
-                    "--name": (name, hospital.name),
-                    "--network": (network, hospital.network),
-                    "--ca-fingerprint": (ca_fingerprint, hospital.ca_fingerprint),
-                    "--data": (records and records.resolve(), hospital.data_folder.resolve()),
-                    "--model-cache": (model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
-                    "--threads": (threads, hospital.threads),
-                    "--device": (device, hospital.device),
-                },
-            )
-        if hospital.api is not None:
-            run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
-        texts = render_hospital_units(file, hospital)
-        notices = install_units(texts, home, is_system_install=is_system_install)
-        key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
-        # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
-        is_access_granted = (
-            records is not None
-            and records.is_dir()
-            and find_owner(home) is not None
-            and grant_read_access(owner_name(home), records, RECORD_FILES)
+    if start:
+        require_systemd(is_system_install=is_system_install)
+    home = resolve_folder(folder or default_folder("hospital"))
+    file = home / hospitals.SETTINGS_FILE
+    # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
+    text, records = None, data_folder and data_folder.absolute()
+    if not file.exists():
+        real = (records or home / "records").resolve()
+        text = hospitals.render_settings(
+            {
+                "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
+                "network": option_or_prompt(network, "--network", "the network's name"),
+                "ca_fingerprint": option_or_prompt(
+                    ca_fingerprint, "--ca-fingerprint", "the fingerprint of the network's CA"
+                ),
+                # Store paths inside the site's folder as relative, so that the folder can be moved.
+                "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
+                "model_cache": model_cache and model_cache.resolve(),
+                "threads": threads or min(256, len(os.sched_getaffinity(0))),
+                "device": device,
+                **service.build_settings("hospital"),
+            }
         )
-        if model is not None:
-            typer.echo(f"fetching {model} …", err=True)
-            apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
-            wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
-            run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
-        if start:
-            enable_unit("collegium-hospital")
+    make_folder(home, user or ("collegium-hospital" if is_system_install else None))
+    hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
+    if text is None:
+        service.require_unchanged(file, hospital.proxy_url, hospital.api)
+        require_unchanged(
+            file,
+            {
+                "--name": (name, hospital.name),
+                "--network": (network, hospital.network),
+                "--ca-fingerprint": (ca_fingerprint, hospital.ca_fingerprint),
+                "--data": (records and records.resolve(), hospital.data_folder.resolve()),
+                "--model-cache": (model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
+                "--threads": (threads, hospital.threads),
+                "--device": (device, hospital.device),
+            },
+        )
+    if hospital.api is not None:
+        run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
+    texts = render_hospital_units(file, hospital)
+    notices = install_units(texts, home, is_system_install=is_system_install)
+    key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
+    # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
+    is_access_granted = (
+        records is not None
+        and records.is_dir()
+        and find_owner(home) is not None
+        and grant_read_access(owner_name(home), records, RECORD_FILES)
+    )
+    if model is not None:
+        typer.echo(f"fetching {model} …", err=True)
+        apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
+        wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
+        run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
+    if start:
+        enable_unit("collegium-hospital")
     lines = [
         f"{hospital.name} is in {home}, with its settings in {file.name}" + ("." if text else " unchanged."),
         *(
@@ -203,14 +209,15 @@ def init(
         "  collegium hospital approve    # when your network has offered a task",
     ]
     data = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
-    print_result(data, "\n".join(lines), as_json)
+    return CommandResult(data, "\n".join(lines))
 
 
 @app.command()
 def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
-    spec = read_spec_option(spec_file, as_json)
-    with open_hospital(config, as_json) as hospital:
+    with exit_on_error(as_json):
+        spec = read_spec_option(spec_file)
+        hospital = open_hospital(config)
         found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
     exit_with_checks(found, as_json)
 
@@ -225,7 +232,8 @@ def start(
     from collegium.system.processes import die_with_parent
     from tier_local.hospital.service import run_site, supervise_services
 
-    with open_hospital(config, as_json=False) as hospital:
+    with exit_on_error(as_json=False):
+        hospital = open_hospital(config)
         if parent is not None:
             die_with_parent(parent)
         if only is not HospitalPart.SITE and hospital.settings.api is not None:
@@ -235,13 +243,13 @@ def start(
         run_site(hospital)
 
 
-@app.command()
-def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("status")
+def status(config: ConfigOption = None) -> CommandResult:
     """Show whether the site can work, its connection, and the progress of its latest job."""
     from contracts.sanitize import sanitize_line
 
-    with open_hospital(config, as_json) as hospital:
-        found = hospital.read_status()
+    hospital = open_hospital(config)
+    found = hospital.read_status()
     state = ", ".join(found.problems).replace("_", " ") or "ready"
     lines = [f"{found.name} in {found.network}, version {found.version}: {state}"]
     if found.connection.detail:
@@ -250,28 +258,28 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         lines.append(f"latest job: {progress.stage}, {progress.done} of {progress.total} {progress.unit}")
     if found.needs_restart:
         lines.append(f"restart the site to apply the changes in {hospital.file}")
-    print_result(found.model_dump(mode="json"), "\n".join(lines), as_json)
+    return CommandResult(found.model_dump(mode="json"), "\n".join(lines))
 
 
-@app.command()
-def pause(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("pause")
+def pause(config: ConfigOption = None) -> CommandResult:
     """Stop all work, even in the middle of a round, until `resume`."""
-    with open_hospital(config, as_json) as hospital:
-        hospital.set_paused(True)
-        audit_command(hospital.file, "pause")
-    print_result({"is_paused": True}, "the site refuses all work", as_json)
+    hospital = open_hospital(config)
+    hospital.set_paused(True)
+    audit_command(hospital.file, "pause")
+    return CommandResult({"is_paused": True}, "the site refuses all work")
 
 
-@app.command()
-def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("resume")
+def resume(config: ConfigOption = None) -> CommandResult:
     """Allow work again after `pause`."""
-    with open_hospital(config, as_json) as hospital:
-        hospital.set_paused(False)
-        audit_command(hospital.file, "resume")
-    print_result({"is_paused": False}, "the site accepts work on approved tasks", as_json)
+    hospital = open_hospital(config)
+    hospital.set_paused(False)
+    audit_command(hospital.file, "resume")
+    return CommandResult({"is_paused": False}, "the site accepts work on approved tasks")
 
 
-@app.command()
+@app.result_command("approve")
 def approve(
     digest: Annotated[str | None, typer.Argument(help="SHA-256 digest of the task spec.")] = None,
     spec_file: Annotated[
@@ -282,77 +290,70 @@ def approve(
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --spec.")] = False,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Show what a task does with your records and what it risks, and approve it if you agree.
 
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
     """
-    spec = read_spec_option(spec_file, as_json)
-    with open_hospital(config, as_json) as hospital:
-        digest = None if digest is None else _parse_digest(digest)
-        if yes and digest is None and spec_file is None:
-            raise bad_input(
-                "--yes needs DIGEST or --spec: otherwise the server would choose what you approve"
-            )
-        review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
-        if digest not in (None, review.digest):
-            raise bad_input(
-                f"{spec_file} has the digest {review.digest}, not {digest}: ask the task's author"
-            )
-        warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
-        print_status(
-            "\n".join([*review.description, f"Data set:    {dataset or review.dataset}", "", *warnings])
-        )
-        if not yes and (review.status != "approved" or dataset not in (None, review.dataset)):
-            print_status("Compare the digest with the one that the consortium's council signed.")
-            _confirm(f"let {review.name} use the records of {settings.name}", "--yes")
-        hospital.approve_task(review.digest, dataset)
-        audit_command(hospital.file, f"approve task {review.digest}" + (f" on {dataset}" if dataset else ""))
-        if hospital.read_policy().tasks == "any":
-            message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
-        else:
-            message = f"{review.name} is approved: {review.digest}.{_restart_hint(settings)}"
-    print_result(review.model_dump(include={"name", "digest", "warnings"}), message, as_json)
+    spec = read_spec_option(spec_file)
+    hospital = open_hospital(config)
+    digest = None if digest is None else _parse_digest(digest)
+    if yes and digest is None and spec_file is None:
+        raise bad_input("--yes needs DIGEST or --spec: otherwise the server would choose what you approve")
+    review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
+    if digest not in (None, review.digest):
+        raise bad_input(f"{spec_file} has the digest {review.digest}, not {digest}: ask the task's author")
+    warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
+    print_status("\n".join([*review.description, f"Data set:    {dataset or review.dataset}", "", *warnings]))
+    if not yes and (review.status != "approved" or dataset not in (None, review.dataset)):
+        print_status("Compare the digest with the one that the consortium's council signed.")
+        _confirm(f"let {review.name} use the records of {settings.name}", "--yes")
+    hospital.approve_task(review.digest, dataset)
+    audit_command(hospital.file, f"approve task {review.digest}" + (f" on {dataset}" if dataset else ""))
+    if hospital.read_policy().tasks == "any":
+        message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
+    else:
+        message = f"{review.name} is approved: {review.digest}.{_restart_hint(settings)}"
+    return CommandResult(review.model_dump(include={"name", "digest", "warnings"}), message)
 
 
-@app.command()
-def revoke(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("revoke")
+def revoke(digest: DigestArgument, config: ConfigOption = None) -> CommandResult:
     """Revoke the approval of a task. Work on it stops, even in the middle of a round.
 
     DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
-    with open_hospital(config, as_json) as hospital:
-        hospital.revoke_task(digest := _parse_digest(digest))
-        audit_command(hospital.file, f"revoke task {digest}")
-        message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
-    print_result({"digest": digest}, message, as_json)
+    hospital = open_hospital(config)
+    hospital.revoke_task(digest := _parse_digest(digest))
+    audit_command(hospital.file, f"revoke task {digest}")
+    message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
+    return CommandResult({"digest": digest}, message)
 
 
-@app.command()
-def refuse(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("refuse")
+def refuse(digest: DigestArgument, config: ConfigOption = None) -> CommandResult:
     """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
-    with open_hospital(config, as_json) as hospital:
-        hospital.refuse_task(digest := _parse_digest(digest))
-        audit_command(hospital.file, f"refuse task {digest}")
-    print_result({"digest": digest}, f"{digest} is refused.", as_json)
+    hospital = open_hospital(config)
+    hospital.refuse_task(digest := _parse_digest(digest))
+    audit_command(hospital.file, f"refuse task {digest}")
+    return CommandResult({"digest": digest}, f"{digest} is refused.")
 
 
-@app.command()
-def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("tasks")
+def tasks(config: ConfigOption = None) -> CommandResult:
     """List the tasks that the network offered, newest first, and those that you approved."""
     from tier_local.site.policy.description import ANY_TASK_WARNING
 
-    with open_hospital(config, as_json) as hospital:
-        rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
+    hospital = open_hospital(config)
+    rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
     lines = [f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip() for row in rows]
     if is_any:
         lines.append(f"The policy's tasks: {ANY_TASK_WARNING}.")
     data = {"tasks": [row.model_dump() for row in rows], "any": is_any}
-    print_result(data, "\n".join(lines) or "No task was offered or approved.", as_json)
+    return CommandResult(data, "\n".join(lines) or "No task was offered or approved.")
 
 
-@app.command("fetch-model")
+@app.result_command("fetch-model")
 def fetch_model(
     path: Annotated[
         Path | None,
@@ -365,19 +366,18 @@ def fetch_model(
     ] = None,
     spec_file: SpecOption = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Download or copy a task's base model, and verify its digest."""
-    spec = read_spec_option(spec_file, as_json)
-    with open_hospital(config, as_json) as hospital:
-        folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
-        if folder is not None:
-            audit_command(hospital.file, f"fetch model {folder.name}")
+    spec = read_spec_option(spec_file)
+    hospital = open_hospital(config)
+    folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
+    if folder is not None:
+        audit_command(hospital.file, f"fetch model {folder.name}")
     text = f"the base model is in {folder}; no restart is needed" if folder else "the task has no base model"
-    print_result({"folder": folder and str(folder)}, text, as_json)
+    return CommandResult({"folder": folder and str(folder)}, text)
 
 
-@app.command()
+@app.result_command("dataset")
 def dataset(
     file: Annotated[
         Path,
@@ -391,47 +391,42 @@ def dataset(
     ] = None,
     spec_file: SpecOption = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Check a data file against a task, and optionally register it as the task's data set."""
     from tier_local.tasks.check_report import format_check_report
 
-    spec = read_spec_option(spec_file, as_json)
+    spec = read_spec_option(spec_file)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
-    with (
-        exit_on_error(as_json),
-        nullcontext() if file.is_dir() else file.open("rb") as source,
-        open_hospital(config, as_json) as hospital,
-        hospital.stage_file(source, file.name) if source else nullcontext(file) as copy,
-    ):
-        spec = spec or _find_latest_task(hospital)
-        report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
-        if register:
-            audit_command(hospital.file, f"register records for task {spec.digest}")
-    print_result(report, format_check_report(report), as_json)
+    with nullcontext() if file.is_dir() else file.open("rb") as source:
+        hospital = open_hospital(config)
+        with hospital.stage_file(source, file.name) if source else nullcontext(file) as copy:
+            spec = spec or _find_latest_task(hospital)
+            report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
+            if register:
+                audit_command(hospital.file, f"register records for task {spec.digest}")
+    return CommandResult(report, format_check_report(report))
 
 
-@app.command()
+@app.result_command("datasets")
 def datasets(
     delete: Annotated[str | None, typer.Option(help="First delete the records of this data set.")] = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """List the registered data sets, and the approved tasks that use each."""
-    with open_hospital(config, as_json) as hospital:
-        if delete is not None:
-            hospital.delete_dataset(delete)
-            audit_command(hospital.file, f"delete data set {delete}")
-        found = hospital.list_datasets()
+    hospital = open_hospital(config)
+    if delete is not None:
+        hospital.delete_dataset(delete)
+        audit_command(hospital.file, f"delete data set {delete}")
+    found = hospital.list_datasets()
     lines = []
     for each in found:
         lines.append(f"{each.name}: {each.records} records of {each.patients or 'unnamed'} patients")
         lines += (f"  {task}" for task in each.tasks)
     data = {"datasets": [each.model_dump() for each in found]}
-    print_result(data, "\n".join(lines) or "No data set is registered.", as_json)
+    return CommandResult(data, "\n".join(lines) or "No data set is registered.")
 
 
-@app.command()
+@app.result_command("personalize")
 def personalize(
     model: Annotated[
         Path, typer.Argument(help="The folder with the final task.json and adapter.safetensors.")
@@ -441,41 +436,39 @@ def personalize(
         int | None, typer.Option(min=1, help="The task's rounds. Default: as in its spec.")
     ] = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Fine-tune a task's final model on your records, and compare it with training alone. Nothing is sent."""
     from tier_local.files import mmap_copy
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners.commands import read_spec
 
     # Read the caller's files before root switches to the site's user.
-    with exit_on_error(as_json):
-        spec, shared = read_spec(model / SPEC_FILE), mmap_copy(model / ADAPTER_FILE)
-    with open_hospital(config, as_json) as hospital:
-        hospital.personalize(spec, shared, _parse_digest(digest), rounds, print_status)
-        audit_command(hospital.file, f"personalize the model of task {spec.digest}")
-        _print_comparison(hospital, spec.digest, as_json)
+    spec, shared = read_spec(model / SPEC_FILE), mmap_copy(model / ADAPTER_FILE)
+    hospital = open_hospital(config)
+    hospital.personalize(spec, shared, _parse_digest(digest), rounds, print_status)
+    audit_command(hospital.file, f"personalize the model of task {spec.digest}")
+    return _describe_comparison(hospital, spec.digest)
 
 
-@app.command()
-def comparison(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("comparison")
+def comparison(digest: DigestArgument, config: ConfigOption = None) -> CommandResult:
     """Show again how the models from `personalize` did on your test patients."""
-    with open_hospital(config, as_json) as hospital:
-        _print_comparison(hospital, _parse_digest(digest), as_json)
+    hospital = open_hospital(config)
+    return _describe_comparison(hospital, _parse_digest(digest))
 
 
-@app.command()
-def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("renew")
+def renew(config: ConfigOption = None) -> CommandResult:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
-    with open_hospital(config, as_json) as hospital:
-        hospital.renew_key()
-        audit_command(hospital.file, "renew the key")
-        request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
+    hospital = open_hospital(config)
+    hospital.renew_key()
+    audit_command(hospital.file, "renew the key")
+    request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
     lines = ["Next:", *_request_instructions(*request), "  Restart the site."]
-    print_result(_request_data(*request), "\n".join(lines), as_json)
+    return CommandResult(_request_data(*request), "\n".join(lines))
 
 
-@app.command()
+@app.result_command("withdraw")
 def withdraw(
     patients: Annotated[
         Path | None, typer.Option(help="File with one patient identifier per line, such as an opt-out list.")
@@ -492,92 +485,82 @@ def withdraw(
     dataset: Annotated[str, typer.Option(help="The data set to which line numbers refer.")] = "default",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
     from collegium.system.text_file import read_text
     from tier_local.data.records import read_records_by_line
 
     # Read the caller's file before root switches to the site's user.
-    with exit_on_error(as_json):
-        named = [] if records is None else list(read_records_by_line(records).values())
-        rows = [] if patients is None else read_text(patients, _MAX_OPT_OUT_BYTES).splitlines()
-        identifiers = [row for row in rows if row.strip()]
-    with open_hospital(config, as_json) as hospital:
-        withdrawal = hospital.withdraw(
-            named, line or [], heldout_line or [], identifiers, dry_run=dry_run, dataset=dataset
-        )
-        if not dry_run:
-            audit_command(
-                hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients"
-            )
-    print_result(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)), as_json)
+    named = [] if records is None else list(read_records_by_line(records).values())
+    rows = [] if patients is None else read_text(patients, _MAX_OPT_OUT_BYTES).splitlines()
+    identifiers = [row for row in rows if row.strip()]
+    hospital = open_hospital(config)
+    withdrawal = hospital.withdraw(
+        named, line or [], heldout_line or [], identifiers, dry_run=dry_run, dataset=dataset
+    )
+    if not dry_run:
+        audit_command(hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients")
+    return CommandResult(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)))
 
 
-@plugin_app.command("approve")
+@plugin_app.result_command("approve")
 def approve_plugin(
     wheel: Annotated[Path, typer.Argument(help="The plugin's wheel, from your network.")],
     digest: Annotated[
         str | None, typer.Option(help="The digest that you have reviewed. Skips the question.")
     ] = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Show what a plugin contains and, if you agree, install it into an environment of its own."""
     from tier_local.plugins.review import review_plugin
     from tier_local.plugins.store import parse_wheel, read_wheel
 
     # Read the caller's file before root switches to the site's user.
-    with exit_on_error(as_json):
-        review = review_plugin(parse_wheel(data := read_wheel(wheel)))
-    with open_hospital(config, as_json) as hospital:
-        print_status(str(review))
-        if digest is None:
-            print_status(
-                f"To read its source: collegium plugin inspect {shlex.quote(str(wheel))} --out FOLDER"
-            )
-            _confirm(f"let {review.digest} run at {hospital.settings.name}", "--digest")
-        approved = hospital.approve_plugin(
-            review.digest if digest is None else _parse_digest(digest), data, print_status
-        )
-        audit_command(hospital.file, f"approve plugin {approved.digest}")
-        problem = f", but {approved.problem}" if approved.problem else ""
-        message = f"{review.name} is approved and installed{problem}.{_restart_hint(hospital.settings)}"
-    print_result(approved.model_dump(), message, as_json)
+    review = review_plugin(parse_wheel(data := read_wheel(wheel)))
+    hospital = open_hospital(config)
+    print_status(str(review))
+    if digest is None:
+        print_status(f"To read its source: collegium plugin inspect {shlex.quote(str(wheel))} --out FOLDER")
+        _confirm(f"let {review.digest} run at {hospital.settings.name}", "--digest")
+    approved = hospital.approve_plugin(
+        review.digest if digest is None else _parse_digest(digest), data, print_status
+    )
+    audit_command(hospital.file, f"approve plugin {approved.digest}")
+    problem = f", but {approved.problem}" if approved.problem else ""
+    message = f"{review.name} is approved and installed{problem}.{_restart_hint(hospital.settings)}"
+    return CommandResult(approved.model_dump(), message)
 
 
-@plugin_app.command("list")
-def list_plugins(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@plugin_app.result_command("list")
+def list_plugins(config: ConfigOption = None) -> CommandResult:
     """List the approved plugins."""
-    with open_hospital(config, as_json) as hospital:
-        found = hospital.list_plugins()
+    hospital = open_hospital(config)
+    found = hospital.list_plugins()
     lines = ["  ".join(filter(None, [each.digest, each.name, each.problem])) for each in found]
     data = {"plugins": [each.model_dump() for each in found]}
-    print_result(data, "\n".join(lines) or "No plugin is approved.", as_json)
+    return CommandResult(data, "\n".join(lines) or "No plugin is approved.")
 
 
-@plugin_app.command("revoke")
+@plugin_app.result_command("revoke")
 def revoke_plugin(
-    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the plugin.")],
-    config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the plugin.")], config: ConfigOption = None
+) -> CommandResult:
     """Revoke a plugin's approval and uninstall it. Work with it stops, even in the middle of a round."""
-    with open_hospital(config, as_json) as hospital:
-        hospital.revoke_plugin(digest := _parse_digest(digest))
-        audit_command(hospital.file, f"revoke plugin {digest}")
-        message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
-    print_result({"digest": digest}, message, as_json)
+    hospital = open_hospital(config)
+    hospital.revoke_plugin(digest := _parse_digest(digest))
+    audit_command(hospital.file, f"revoke plugin {digest}")
+    message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
+    return CommandResult({"digest": digest}, message)
 
 
-def _print_comparison(hospital: "Hospital", digest: str, as_json: bool) -> None:
+def _describe_comparison(hospital: "Hospital", digest: str) -> CommandResult:
     found, folder = hospital.read_comparison(digest), hospital.find_results(digest)
     command = shlex.join(
         ["collegium", "export", str(folder), "OUT", f"--model-cache={hospital.settings.model_cache}"]
     )
     data = {"folder": str(folder), "comparison": json.loads(found.model_dump_json())}
-    print_result(
-        data, f"{found}\n\nTo export the personalized model, run as the site's user: {command}", as_json
+    return CommandResult(
+        data, f"{found}\n\nTo export the personalized model, run as the site's user: {command}"
     )
 
 
@@ -621,25 +604,22 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield "None was trained on, so there is nothing to tell your network."
 
 
-@contextmanager
-def open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
-    """Switch from root to the site's user, yield the hospital, and handle errors in the block."""
+def open_hospital(config: Path | None) -> "Hospital":
+    """Switch from root to the site's user for good, and load the hospital."""
     from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
     from tier_local.hospital.operations import Hospital
 
-    with exit_on_error(as_json):
-        file = find_settings("hospital", config)
-        become_owner(file)
-        yield Hospital.load(file)
+    file = find_settings("hospital", config)
+    become_owner(file)
+    return Hospital.load(file)
 
 
-def read_spec_option(spec_file: Path | None, as_json: bool) -> "TaskSpec | None":
+def read_spec_option(spec_file: Path | None) -> "TaskSpec | None":
     """Read the caller's task file. Call this before root switches to the site's user."""
     from tier_local.runners.commands import read_spec
 
-    with exit_on_error(as_json):
-        return None if spec_file is None else read_spec(spec_file)
+    return None if spec_file is None else read_spec(spec_file)
 
 
 def _find_latest_task(hospital: "Hospital") -> "TaskSpec":

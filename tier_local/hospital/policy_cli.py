@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import JsonOption, fail, print_result
-from collegium.machine.errors import exit_on_error
+from collegium.cli.output import CommandError, CommandGroup, CommandResult
+from collegium.machine.errors import translate_errors
 from collegium.system.privileges import become_owner
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.cli import read_spec_option
@@ -20,13 +20,16 @@ if TYPE_CHECKING:
     from tier_local.site.policy.egress import EgressRow
     from tier_local.site.policy.schema import Policy
 
-policy_app = typer.Typer(
-    name="policy", help="Validate and explain a hospital's policy.", no_args_is_help=True
+policy_app = CommandGroup(
+    translate_errors, name="policy", help="Validate and explain a hospital's policy.", no_args_is_help=True
 )
 # Without a callback, Typer would replace the group by its only command.
 policy_app.callback()(lambda: None)
-egress_app = typer.Typer(
-    name="egress", help="Inspect the log of data that left the hospital.", no_args_is_help=True
+egress_app = CommandGroup(
+    translate_errors,
+    name="egress",
+    help="Inspect the log of data that left the hospital.",
+    no_args_is_help=True,
 )
 
 PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The policy file.")]
@@ -35,68 +38,69 @@ StateArgument = Annotated[
 ]
 
 
-@policy_app.command()
+@policy_app.result_command("check")
 def check(
     file: PolicyArgument,
     spec_file: Annotated[
         Path | None,
         typer.Option("--spec", help="A task.json. Exit with 3 if a rule refuses its training now."),
     ] = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Validate a policy and its file permissions, and describe what it permits."""
     from tier_local.site.policy.description import describe_policy
 
-    spec, policy = read_spec_option(spec_file, as_json), _load_policy(file, as_json)
+    spec, policy = read_spec_option(spec_file), _load_policy(file)
     if spec is not None and (refusals := list(_find_refusals(file, policy, spec))):
         message = "\n".join(f"policy rule {each.rule.value}: {each.detail}" for each in refusals)
-        fail(ExitCode.REFUSED, message, as_json, {"rules": [each.rule.value for each in refusals]})
+        raise CommandError(
+            message, exit_code=ExitCode.REFUSED, details={"rules": [each.rule.value for each in refusals]}
+        )
     lines = list(describe_policy(policy))
     verdict = f"{file} is valid" + ("" if spec is None else ", and permits this task now")
     data = {"site": policy.site, "digest": policy.digest, "permits": lines}
-    print_result(data, "\n".join([*lines, verdict]), as_json)
+    return CommandResult(data, "\n".join([*lines, verdict]))
 
 
-@egress_app.command()
-def show(folder: StateArgument, as_json: JsonOption = False) -> None:
+@egress_app.result_command("show")
+def show(folder: StateArgument) -> CommandResult:
     """Print a hospital's log of data egress and training, oldest first, and its last row's hash."""
-    rows = _load_rows(folder, as_json)
+    rows = _load_rows(folder)
     head = rows[-1].hash if rows else None
     lines = [*(_format_row(row) for row in rows), f"{len(rows)} rows, head hash {head}"]
     data = {"rows": [row.model_dump(mode="json") for row in rows], "head": head}
-    print_result(data, "\n".join(lines), as_json)
+    return CommandResult(data, "\n".join(lines))
 
 
-@egress_app.command()
-def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
+@egress_app.result_command("verify")
+def verify(folder: StateArgument) -> CommandResult:
     """Check a hospital's egress log for edited, deleted, inserted or reordered rows.
 
     Exits with 1 if there are any.
     """
     from tier_local.site.policy.egress import verify_log
 
-    rows = _load_rows(folder, as_json)
+    rows = _load_rows(folder)
     try:
         findings = verify_log(folder, rows)
     except (OSError, ValueError) as error:
-        fail(ExitCode.FAILED, f"{folder}: {error}", as_json)
+        raise CommandError(f"{folder}: {error}") from error
     if findings:
         tampering = [{"kind": each.kind, "first": each.first, "last": each.last} for each in findings]
         description = "\n".join(f"{each.kind}: {each.sentence}" for each in findings)
-        fail(ExitCode.FAILED, description, as_json, {"tampering": tampering})
+        raise CommandError(description, details={"tampering": tampering})
     head = rows[-1].hash if rows else None
-    print_result({"rows": len(rows), "head": head}, f"{len(rows)} rows are intact", as_json)
+    return CommandResult({"rows": len(rows), "head": head}, f"{len(rows)} rows are intact")
 
 
-def _load_policy(file: Path, as_json: bool) -> "Policy":
+def _load_policy(file: Path) -> "Policy":
     from tier_local.site.policy.schema import read_policy
 
-    with exit_on_error(as_json):
-        become_owner(file)
+    become_owner(file)
     try:
         return read_policy(file)
     except PolicyRefusalError as error:
-        fail(ExitCode.BAD_INPUT, error.detail, as_json, {"rule": error.rule.value})
+        details = {"rule": error.rule.value}
+        raise CommandError(error.detail, exit_code=ExitCode.BAD_INPUT, details=details) from error
 
 
 def _find_refusals(file: Path, policy: "Policy", spec: "TaskSpec") -> Iterator[PolicyRefusalError]:
@@ -110,17 +114,14 @@ def _find_refusals(file: Path, policy: "Policy", spec: "TaskSpec") -> Iterator[P
     yield from find_refusals(policy, spec, "train", time.time())
 
 
-def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
+def _load_rows(folder: Path) -> "tuple[EgressRow, ...]":
     from tier_local.site.policy.egress import read_rows
 
-    with exit_on_error(as_json):
-        become_owner(folder)
+    become_owner(folder)
     try:
         return read_rows(folder)
-    except OSError as error:
-        fail(ExitCode.BAD_INPUT, f"{error.filename}: {error.strerror}", as_json)
     except ValueError as error:
-        fail(ExitCode.FAILED, f"{folder}: {error}", as_json)
+        raise CommandError(f"{folder}: {error}") from error
 
 
 def _format_row(row: "EgressRow") -> str:

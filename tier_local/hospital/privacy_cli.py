@@ -2,14 +2,14 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
 
-from collegium.cli.output import JsonOption, bad_input, print_result, print_status
-from collegium.machine.errors import exit_on_error
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, print_status
+from collegium.machine.errors import translate_errors
 from collegium.machine.token_cli import audit_command
 from tier_local.files import DEFAULT_CACHE, USER_CACHE
 from tier_local.hospital.cli import ConfigOption, SpecOption, open_hospital, read_spec_option
@@ -17,12 +17,15 @@ from tier_local.hospital.cli import ConfigOption, SpecOption, open_hospital, rea
 if TYPE_CHECKING:
     from tier_local.site.policy.privacy_budget import BudgetReport
 
-app = typer.Typer(
-    name="privacy", help="Audit what a task leaks, and show the privacy budget.", no_args_is_help=True
+app = CommandGroup(
+    translate_errors,
+    name="privacy",
+    help="Audit what a task leaks, and show the privacy budget.",
+    no_args_is_help=True,
 )
 
 
-@app.command()
+@app.result_command("audit")
 def audit(
     out: Annotated[Path, typer.Option(help="The HTML report to write.")],
     spec_file: SpecOption = None,
@@ -38,8 +41,7 @@ def audit(
     ] = DEFAULT_CACHE,
     threads: Annotated[int | None, typer.Option(min=1, help="CPU threads, for --data. Default: all.")] = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Train a throwaway copy of a task's model on your records, attack it, and write a report.
 
     The attacks are membership inference and the extraction of planted secrets. Nothing is sent, and no
@@ -50,14 +52,14 @@ def audit(
     from tier_local.files import mmap_copy
     from tier_local.report import ADAPTER_FILE
 
-    spec = read_spec_option(spec_file, as_json)
+    spec = read_spec_option(spec_file)
     if initial_adapter is None and spec_file is not None and spec_file.with_name(ADAPTER_FILE).exists():
         initial_adapter = spec_file.with_name(ADAPTER_FILE)
     # Open the caller's files before root switches to the site's user.
-    with exit_on_error(as_json), _open_report(out) as report, ExitStack() as site:
+    with _open_report(out) as report:
         initial = None if initial_adapter is None else mmap_copy(initial_adapter)
         if data is None:
-            hospital = site.enter_context(open_hospital(config, as_json))
+            hospital = open_hospital(config)
             spec = spec or next(iter(hospital.list_offers()), None)
         if spec is None:
             raise bad_input("there is no task to audit: give one with --spec")
@@ -70,18 +72,18 @@ def audit(
         result = trial.run(initial, rounds, print_status)
         report.truncate(0)
         report.write(render_report(spec, result, source))
-    print_result(result.model_dump(mode="json"), f"{summarize_report(result)}\nwrote {out}", as_json)
+    return CommandResult(result.model_dump(mode="json"), f"{summarize_report(result)}\nwrote {out}")
 
 
-@app.command()
-def budget(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("budget")
+def budget(config: ConfigOption = None) -> CommandResult:
     """Show the ε that each task and each data set has spent."""
-    with open_hospital(config, as_json) as hospital:
-        report = hospital.read_privacy_budget()
-    print_result(report.model_dump(), "\n".join(_describe_budget(report)), as_json)
+    hospital = open_hospital(config)
+    report = hospital.read_privacy_budget()
+    return CommandResult(report.model_dump(), "\n".join(_describe_budget(report)))
 
 
-@app.command()
+@app.result_command("recover")
 def recover(
     old_state: Annotated[
         Path | None,
@@ -99,26 +101,25 @@ def recover(
         ),
     ] = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Bring the privacy budget up to date after a restore, so that private tasks can run again."""
-    specs = [spec for file in spec_files or () if (spec := read_spec_option(file, as_json))]
-    with open_hospital(config, as_json) as hospital:
-        if assume_spent == (old_state is not None) or (specs and old_state):
-            raise bad_input("pass either --old-state, or --assume-spent with any --spec")
-        hospital.recover_privacy_budget(old_state, specs)
-        audit_command(hospital.file, "recover the privacy budget")
-        report = hospital.read_privacy_budget()
-    print_result(report.model_dump(), "\n".join(_describe_budget(report)), as_json)
+    specs = [spec for file in spec_files or () if (spec := read_spec_option(file))]
+    hospital = open_hospital(config)
+    if assume_spent == (old_state is not None) or (specs and old_state):
+        raise bad_input("pass either --old-state, or --assume-spent with any --spec")
+    hospital.recover_privacy_budget(old_state, specs)
+    audit_command(hospital.file, "recover the privacy budget")
+    report = hospital.read_privacy_budget()
+    return CommandResult(report.model_dump(), "\n".join(_describe_budget(report)))
 
 
-@app.command()
-def fingerprint(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("fingerprint")
+def fingerprint(config: ConfigOption = None) -> CommandResult:
     """Print this hospital's entry for `peers`, for secure aggregation or a swarm. It is not secret."""
-    with open_hospital(config, as_json) as hospital:
-        name = hospital.settings.name
-        key = hospital.read_status().key_fingerprint or hospital.read_request_fingerprint()
-    print_result({"name": name, "fingerprint": key}, f'"{name}": "{key}"', as_json)
+    hospital = open_hospital(config)
+    name = hospital.settings.name
+    key = hospital.read_status().key_fingerprint or hospital.read_request_fingerprint()
+    return CommandResult({"name": name, "fingerprint": key}, f'"{name}": "{key}"')
 
 
 @contextmanager
