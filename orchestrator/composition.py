@@ -6,8 +6,8 @@ from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.artifacts.receiving import Space
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.artifacts.space import Space
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import AuditedDatabase

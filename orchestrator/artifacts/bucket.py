@@ -31,16 +31,9 @@ from collegium.http.ca_bundle import CaBundleError, ca_bundle_path
 from collegium.http.proxies import build_no_proxy_env
 from collegium.web.errors import NotFoundError, UnavailableError
 from orchestrator.artifacts import receiving
-from orchestrator.artifacts.ports import (
-    ArtifactStore,
-    ChunkLengthError,
-    StorageFullError,
-    StoreUsage,
-    UploadProgress,
-    UploadRange,
-)
-from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import DigestMismatchError
+from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
+from orchestrator.artifacts.receiving import Space
+from orchestrator.common.errors import ChunkLengthError, DigestMismatchError, StorageFullError
 
 MAX_BYTES = 5 << 30
 """S3's limit for a single PUT request."""
@@ -76,7 +69,7 @@ class BucketArtifactStore(ArtifactStore):
     def __init__(self, url: str, space: Space, *, credentials_file: Path | None = None) -> None:
         server, self._bucket = url.rstrip("/").rsplit("/", 1)
         self._name = f"the bucket {self._bucket} at {urlsplit(server).hostname}"
-        self._space = replace(space, limit_bytes=min(space.limit_bytes, MAX_BYTES))
+        super().__init__(replace(space, limit_bytes=min(space.limit_bytes, MAX_BYTES)))
         os.environ.update(build_no_proxy_env())
         session = botocore.session.Session()
         if credentials_file is not None:
@@ -85,51 +78,14 @@ class BucketArtifactStore(ArtifactStore):
             verify = ca_bundle_path()
             self._s3 = session.create_client("s3", endpoint_url=server, verify=verify, config=_CONFIG)
 
-    def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """Upload an artifact to the bucket, after verifying its digest. Return whether it is new.
-
-        Args:
-            digest: Expected SHA-256, as 0x-prefixed hex.
-            chunks: The content.
-            length_bytes: Its size if known, so that a lack of space is detected early.
-
-        Raises:
-            DigestMismatchError: The content does not match the digest.
-            TooLargeError: It exceeds the size limit.
-            StorageFullError: There is no space left.
-        """
-        receiving.require_valid_digest(digest)
-        with self._file(length_bytes or 0) as file:
-            receiving.write_chunks(file, chunks, self._space)
-            return self._publish(digest, file)
-
-    def append(
-        self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
+    def _append(
+        self, digest: str, owner: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Store one chunk of a resumable upload in the bucket, and return the upload's progress.
-
-        The last chunk verifies the SHA-256 digest and stores the artifact. Of two concurrent chunks at the
-        same offset one wins; the digest check catches a wrong one.
-
-        Args:
-            digest: Expected SHA-256 of the whole artifact.
-            uploader: The uploader's account; each has its own partial uploads.
-            upload_range: Where the chunk belongs.
-            chunks: The chunk's content.
-
-        Raises:
-            ConflictError: The offset is wrong, or the uploader has too many unfinished uploads.
-            TooLargeError: The artifact exceeds the size limit.
-            ChunkLengthError: The chunk is longer than announced. The upload is discarded.
-            DigestMismatchError: The content does not match the digest. The upload is discarded.
-            StorageFullError: There is no space left. The upload is discarded.
-        """
-        receiving.require_valid_digest(digest)
-        receiving.require_size(upload_range.total_bytes, self._space)
+        # Of two concurrent chunks at the same offset one wins; the digest check catches a wrong one.
         if self._has(digest) and self._want(digest):
             return UploadProgress(upload_range.total_bytes, is_complete=True)
-        owner = f"incoming/{hashlib.sha256(uploader.encode()).hexdigest()[:16]}/"
-        prefix, sizes = f"{owner}{digest}/", {each["Key"]: each["Size"] for each in self._list(owner)}
+        prefix = f"incoming/{owner}/{digest}/"
+        sizes = {each["Key"]: each["Size"] for each in self._list(f"incoming/{owner}/")}
         receiving.require_upload_slot(len({key.split("/")[2] for key in sizes} - {digest}))
         before, offset_bytes = [], 0
         while sizes.get(key := f"{prefix}{offset_bytes}"):
@@ -155,7 +111,7 @@ class BucketArtifactStore(ArtifactStore):
         at: int,
     ) -> UploadProgress:
         """Store a chunk under `key`, or assemble and publish the artifact if it is the last chunk."""
-        with self._file(upload_range.total_bytes) as file:
+        with self._open_temporary_file(upload_range.total_bytes) as file:
             file.seek(at)
             try:
                 receiving.write_chunks(file, chunks, self._space, upload_range.max_bytes)
@@ -169,6 +125,8 @@ class BucketArtifactStore(ArtifactStore):
             file.seek(0)
             earlier = chain.from_iterable(map(self._read, before))
             receiving.write_chunks(file, earlier, self._space, at)
+            file.seek(0)
+            receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
             return UploadProgress(reached, is_complete=True, is_new=self._publish(digest, file))
 
     def size_bytes(self, digest: str) -> int:
@@ -216,17 +174,15 @@ class BucketArtifactStore(ArtifactStore):
                 self._call("delete_object", Key=f"incoming/{name}")
 
     @contextmanager
-    def _file(self, expected_bytes: int) -> Iterator[FileIO]:
+    def _open_temporary_file(self, expected_bytes: int) -> Iterator[FileIO]:
         with receiving.translate_disk_errors():
             self._space.folder.mkdir(parents=True, exist_ok=True)
-            self._space.require(expected_bytes)
+            self._space.require_room(expected_bytes)
             file = TemporaryFile(dir=self._space.folder, buffering=0)  # noqa: SIM115 (closed below)
         with file:
             yield file
 
     def _publish(self, digest: str, file: FileIO) -> bool:
-        file.seek(0)
-        receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
         if self._want(digest):
             return False
         file.seek(0)

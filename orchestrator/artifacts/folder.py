@@ -15,17 +15,9 @@ from pathlib import Path
 from collegium.system.files import locked_folder, sync_folder, try_lock
 from collegium.web.errors import ConflictError, NotFoundError
 from orchestrator.artifacts import receiving
-from orchestrator.artifacts.ports import (
-    ArtifactStore,
-    ChunkLengthError,
-    StorageFullError,
-    StoreUsage,
-    UploadProgress,
-    UploadRange,
-)
-from orchestrator.artifacts.receiving import translate_disk_errors
-from orchestrator.artifacts.space import Space, file_sizes
-from orchestrator.common.errors import DigestMismatchError
+from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
+from orchestrator.artifacts.receiving import Space, file_sizes, translate_disk_errors
+from orchestrator.common.errors import ChunkLengthError, DigestMismatchError, StorageFullError
 
 _SUB_FOLDERS = "[0-9a-f][0-9a-f]"
 _PARTS = "incoming"
@@ -46,71 +38,35 @@ class FolderArtifactStore(ArtifactStore):
         self, folder: Path, limit_bytes: int, *, quota_bytes: int | None = None, reserve_bytes: int = 0
     ) -> None:
         self._folder = folder
-        self._space = Space(folder, limit_bytes, quota_bytes, reserve_bytes)
+        super().__init__(Space(folder, limit_bytes, quota_bytes, reserve_bytes))
 
-    def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """Write an artifact to the folder atomically, after verifying its digest. Return whether it is new.
-
-        Args:
-            digest: Expected SHA-256, as 0x-prefixed hex.
-            chunks: The content.
-            length_bytes: Its size if known, so that a lack of space is detected early.
-
-        Raises:
-            DigestMismatchError: The content does not match the SHA-256 digest.
-            TooLargeError: It exceeds the size limit.
-            StorageFullError: The quota or disk is full.
-        """
-        path = self._path(digest)
-        receiving.require_room(length_bytes or 0, self._space)
+    @contextmanager
+    def _open_temporary_file(self, expected_bytes: int) -> Iterator[FileIO]:
+        self._space.require_room(expected_bytes)
         with translate_disk_errors():
             descriptor, temporary = tempfile.mkstemp(dir=self._parts_folder())
         try:
-            with os.fdopen(descriptor, "wb", buffering=0) as file:
-                sha256 = hashlib.sha256()
-                receiving.write_chunks(file, chunks, self._space, sha256=sha256)
-                receiving.require_digest(sha256, digest)
-            return self._publish(Path(temporary), path)
+            with FileIO(temporary, "wb", opener=lambda *_: descriptor) as file:
+                yield file
         finally:
             Path(temporary).unlink(missing_ok=True)
 
-    def append(
-        self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
+    def _append(
+        self, digest: str, owner: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Append one chunk to the uploader's partial file, and return the upload's progress.
-
-        The last chunk verifies the SHA-256 digest and stores the artifact. An artifact that is already stored
-        is reported as complete at once.
-
-        Args:
-            digest: Expected SHA-256 of the whole artifact.
-            uploader: The uploader's account; each has its own partial uploads.
-            upload_range: Where the chunk belongs.
-            chunks: The chunk's content.
-
-        Raises:
-            ConflictError: The offset is wrong, another chunk is in progress, or too many uploads are
-                unfinished.
-            TooLargeError: The artifact exceeds the size limit.
-            ChunkLengthError: The chunk is longer than announced. The upload is discarded.
-            DigestMismatchError: The content does not match the digest. The upload is discarded.
-            StorageFullError: The quota or disk is full. The upload is discarded.
-        """
-        path = self._path(digest)
-        receiving.require_size(upload_range.total_bytes, self._space)
-        if _touch(path):
+        if _touch(self._path(digest)):
             return UploadProgress(upload_range.total_bytes, is_complete=True)
-        with self._open_partial_file(digest, uploader) as (part, file):
+        with self._open_partial_file(digest, owner) as (part, file):
             offset_bytes = file.seek(0, os.SEEK_END)
             receiving.require_offset(upload_range.start, offset_bytes)
             try:
-                receiving.require_room(upload_range.total_bytes - offset_bytes, self._space)
+                self._space.require_room(upload_range.total_bytes - offset_bytes)
                 receiving.write_chunks(file, chunks, self._space, upload_range.max_bytes)
                 if file.tell() < upload_range.total_bytes:
                     return UploadProgress(file.tell(), is_complete=False)
                 file.seek(0)
                 receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
-                is_new = self._publish(part, path)
+                is_new = self._publish(digest, file)
             except (ChunkLengthError, DigestMismatchError, StorageFullError):
                 part.unlink(missing_ok=True)
                 raise
@@ -165,9 +121,8 @@ class FolderArtifactStore(ArtifactStore):
                     file.unlink()
 
     @contextmanager
-    def _open_partial_file(self, digest: str, uploader: str) -> Iterator[tuple[Path, FileIO]]:
+    def _open_partial_file(self, digest: str, owner: str) -> Iterator[tuple[Path, FileIO]]:
         """Open and lock the partial file of an upload. The lock is released if the process dies."""
-        owner = hashlib.sha256(uploader.encode()).hexdigest()[:16]
         part = self._parts_folder() / f"{digest[2:]}.{owner}.part"
         if not part.exists():
             receiving.require_upload_slot(len([*part.parent.glob(f"*.{owner}.part")]))
@@ -195,14 +150,14 @@ class FolderArtifactStore(ArtifactStore):
                 left_bytes -= len(chunk)
                 yield chunk
 
-    def _publish(self, temporary: Path, path: Path) -> bool:
-        """Move a verified file into place. Return False if the artifact was already stored."""
+    def _publish(self, digest: str, file: FileIO) -> bool:
+        temporary, path = Path(file.name), self._path(digest)
         if _touch(path):
             temporary.unlink(missing_ok=True)
             return False
         # Locked, because the quota check would miss a file that another upload moves meanwhile.
         with translate_disk_errors(), locked_folder(self._folder):
-            receiving.require_room(0, self._space)
+            self._space.require_room(0)
             _rename_durably(temporary, path)
         return True
 

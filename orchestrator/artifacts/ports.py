@@ -1,24 +1,14 @@
-"""The artifact store's interface and errors."""
+"""The base class of the folder and S3 artifact stores."""
 
+import hashlib
+from abc import ABC, abstractmethod
 from collections.abc import Generator, Iterable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from http import HTTPStatus
-from typing import Protocol
+from io import FileIO
 
-from collegium.web.errors import ApiError, TooLargeError, UnprocessableError
-
-
-class StorageFullError(ApiError):
-    """The store's quota is used up, or its disk is full."""
-
-    code = "storage_full"
-    status = HTTPStatus.INSUFFICIENT_STORAGE
-
-
-class ChunkLengthError(UnprocessableError):
-    """The request body's length does not match its `Content-Range`."""
-
-    code = "wrong_chunk_length"
+from collegium.web.errors import TooLargeError
+from orchestrator.artifacts import receiving
 
 
 @dataclass(frozen=True)
@@ -52,8 +42,11 @@ class StoreUsage:
     size_bytes: int
 
 
-class ArtifactStore(Protocol):
+class ArtifactStore(ABC):
     """Immutable storage for files, addressed by their SHA-256."""
+
+    def __init__(self, space: receiving.Space) -> None:
+        self._space = space
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
         """Store an artifact. On any error, nothing is stored.
@@ -71,6 +64,12 @@ class ArtifactStore(Protocol):
             TooLargeError: It exceeds the size limit.
             StorageFullError: The quota or disk is full.
         """
+        receiving.require_valid_digest(digest)
+        with self._open_temporary_file(length_bytes or 0) as file:
+            sha256 = hashlib.sha256()
+            receiving.write_chunks(file, chunks, self._space, sha256=sha256)
+            receiving.require_digest(sha256, digest)
+            return self._publish(digest, file)
 
     def append(
         self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
@@ -78,7 +77,7 @@ class ArtifactStore(Protocol):
         """Add a chunk to a resumable upload. The last chunk verifies and stores the artifact.
 
         If the source fails midway, the bytes received so far are kept. The errors of `put` discard the
-        upload.
+        upload. An artifact that is already stored is reported as complete at once.
 
         Args:
             digest: Expected SHA-256 of the whole artifact.
@@ -91,7 +90,11 @@ class ArtifactStore(Protocol):
                 unfinished.
             ChunkLengthError: There are more bytes than announced. The upload is discarded.
         """
+        receiving.require_valid_digest(digest)
+        self._space.require_size(upload_range.total_bytes)
+        return self._append(digest, hashlib.sha256(uploader.encode()).hexdigest()[:16], upload_range, chunks)
 
+    @abstractmethod
     def size_bytes(self, digest: str) -> int:
         """Return an artifact's size, or raise `NotFoundError`."""
 
@@ -108,9 +111,6 @@ class ArtifactStore(Protocol):
         """
         return self._read_span(digest, range(self.size_bytes(digest))[start:stop])
 
-    def _read_span(self, digest: str, span: range) -> Generator[bytes]:
-        """Stream a byte range that lies within a stored artifact."""
-
     def read(self, digest: str, limit_bytes: int) -> bytes:
         """Read a whole artifact into memory.
 
@@ -124,17 +124,40 @@ class ArtifactStore(Protocol):
             )
         return b"".join(self.chunks(digest))
 
+    @abstractmethod
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""
 
+    @abstractmethod
     def list_unused_since(self, unix_s: int) -> Iterator[str]:
         """Yield the digests of artifacts that were last uploaded before `unix_s`."""
 
+    @abstractmethod
     def remove_if_unused(self, digest: str, unix_s: int) -> bool:
         """Delete an artifact unless it was uploaded again since `unix_s`. Return whether it was deleted."""
 
+    @abstractmethod
     def restore_interrupted_removals(self) -> None:
         """Restore artifacts whose removal was interrupted by a crash. No removal may be running."""
 
+    @abstractmethod
     def remove_stale_uploads(self, unix_s: int) -> None:
         """Delete unfinished uploads that have made no progress since `unix_s`."""
+
+    @abstractmethod
+    def _read_span(self, digest: str, span: range) -> Generator[bytes]:
+        """Stream a byte range that lies within a stored artifact."""
+
+    @abstractmethod
+    def _append(
+        self, digest: str, owner: str, upload_range: UploadRange, chunks: Iterable[bytes]
+    ) -> UploadProgress:
+        """Continue the upload of `owner`, a hash of the uploader. Digest and total size are valid."""
+
+    @abstractmethod
+    def _open_temporary_file(self, expected_bytes: int) -> AbstractContextManager[FileIO]:
+        """Check that there is room, and open an unbuffered file that is deleted after the block."""
+
+    @abstractmethod
+    def _publish(self, digest: str, file: FileIO) -> bool:
+        """Store a verified file as an artifact. Return False if it was already stored."""

@@ -5,7 +5,8 @@ import re
 from fastapi import Request
 
 from collegium.web.errors import UnprocessableError
-from orchestrator.artifacts.ports import ChunkLengthError, UploadRange
+from orchestrator.artifacts.ports import UploadRange
+from orchestrator.common.errors import ChunkLengthError
 
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 _CONTENT_RANGE = re.compile(r"bytes (?:(\d{1,18})-(\d{1,18})|\*)/(\d{1,18})")

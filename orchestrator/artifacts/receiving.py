@@ -1,22 +1,73 @@
-"""Writing and validation of uploads, shared by the folder and S3 stores."""
+"""Disk space limits, writing and validation of uploads, shared by the folder and S3 stores."""
 
 import errno
 import hashlib
 import os
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from io import FileIO
+from pathlib import Path
 
 from collegium.web.errors import ConflictError, TooLargeError, UnavailableError
 from contracts.digests import is_digest
-from orchestrator.artifacts.ports import ChunkLengthError, StorageFullError
-from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import DigestMismatchError
+from orchestrator.common.errors import ChunkLengthError, DigestMismatchError, StorageFullError
 
 CHUNK_BYTES = 1 << 20
 MAX_UNFINISHED_UPLOADS = 32
 """Per uploader."""
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+@contextmanager
+def translate_disk_errors() -> Iterator[None]:
+    """Translate an `OSError` in the block into `StorageFullError` or `UnavailableError`."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in _FULL:
+            raise StorageFullError("the artifact store's disk is full; nothing was stored") from error
+        raise UnavailableError(f"the artifact store does not work: {error.strerror}") from error
+
+
+@dataclass(frozen=True)
+class Space:
+    """A folder's size limit per artifact, its total quota, and the disk space that must stay free."""
+
+    CHECK_EVERY_BYTES = 8 << 20
+    """Uploads check the free space again at this interval, since others write concurrently."""
+
+    folder: Path
+    limit_bytes: int
+    quota_bytes: int | None = None
+    reserve_bytes: int = 0
+
+    def require_size(self, size_bytes: int) -> None:
+        """Raise `TooLargeError` if a size exceeds the limit for one artifact."""
+        if size_bytes > self.limit_bytes:
+            raise TooLargeError(f"an artifact has at most {self.limit_bytes} bytes")
+
+    @translate_disk_errors()
+    def require_room(self, more_bytes: int) -> None:
+        """Raise `StorageFullError` unless `more_bytes` fit in the artifact folder's quota and on its disk.
+
+        Unfinished uploads count as used space.
+        """
+        if self.quota_bytes is not None:
+            used_bytes = sum(file_sizes(self.folder))
+            if used_bytes + more_bytes > self.quota_bytes:
+                raise StorageFullError(
+                    f"the artifact store holds {used_bytes} of at most {self.quota_bytes} bytes; nothing "
+                    "was stored. Raise the quota, or shorten the days of retention"
+                )
+        if self.reserve_bytes and self.folder.exists():
+            free_bytes = shutil.disk_usage(self.folder).free
+            if free_bytes - more_bytes < self.reserve_bytes:
+                raise StorageFullError(
+                    f"{free_bytes} bytes are free on the artifact store's disk, and {self.reserve_bytes} "
+                    "must stay free; nothing was stored"
+                )
 
 
 def write_chunks(
@@ -47,28 +98,16 @@ def write_chunks(
             written_bytes += len(chunk)
             if max_bytes is not None and written_bytes > max_bytes:
                 raise ChunkLengthError(f"the chunk is longer than the announced {max_bytes} bytes")
-            require_size(written_bytes, space)
+            space.require_size(written_bytes)
             if sha256 is not None:
                 sha256.update(chunk)
             _write_all(file, chunk)
             if written_bytes - checked_bytes >= Space.CHECK_EVERY_BYTES:
                 checked_bytes = written_bytes
-                require_room(0, space)
+                space.require_room(0)
     finally:
         with translate_disk_errors():
             os.fsync(file.fileno())
-
-
-def require_size(size_bytes: int, space: Space) -> None:
-    """Raise `TooLargeError` if a size exceeds the limit for one artifact."""
-    if size_bytes > space.limit_bytes:
-        raise TooLargeError(f"an artifact has at most {space.limit_bytes} bytes")
-
-
-def require_room(more_bytes: int, space: Space) -> None:
-    """Raise `StorageFullError` unless the quota and disk have room for `more_bytes`."""
-    with translate_disk_errors():
-        space.require(more_bytes)
 
 
 def require_valid_digest(digest: str) -> str:
@@ -98,20 +137,26 @@ def require_upload_slot(others: int) -> None:
         raise ConflictError(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 
 
-@contextmanager
-def translate_disk_errors() -> Iterator[None]:
-    """Translate an `OSError` in the block into `StorageFullError` or `UnavailableError`."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno in _FULL:
-            raise StorageFullError("the artifact store's disk is full; nothing was stored") from error
-        raise UnavailableError(f"the artifact store does not work: {error.strerror}") from error
-
-
 def _write_all(file: FileIO, chunk: bytes) -> None:
     # Unbuffered, so that a full disk is noticed now and not on close.
     left = memoryview(chunk)
     while left:
         with translate_disk_errors():
             left = left[file.write(left) :]
+
+
+def file_sizes(folder: Path) -> Iterator[int]:
+    """Yield the size of each file below a folder, skipping files that are deleted meanwhile."""
+    try:
+        entries = os.scandir(folder)
+    except FileNotFoundError:
+        return
+    with entries:
+        for entry in entries:
+            try:
+                if entry.is_dir(follow_symlinks=False):
+                    yield from file_sizes(Path(entry.path))
+                else:
+                    yield entry.stat(follow_symlinks=False).st_size
+            except FileNotFoundError:
+                continue

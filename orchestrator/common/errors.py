@@ -28,3 +28,16 @@ class DatabaseUnavailableError(ApiError):
 
     code = "unavailable"
     status = HTTPStatus.SERVICE_UNAVAILABLE
+
+
+class StorageFullError(ApiError):
+    """The store's quota is used up, or its disk is full."""
+
+    code = "storage_full"
+    status = HTTPStatus.INSUFFICIENT_STORAGE
+
+
+class ChunkLengthError(UnprocessableError):
+    """The request body's length does not match its `Content-Range`."""
+
+    code = "wrong_chunk_length"

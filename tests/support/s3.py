@@ -17,7 +17,7 @@ import httpx
 from collegium.system.retry import call_with_retry
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
-from orchestrator.artifacts.space import Space
+from orchestrator.artifacts.receiving import Space
 from tests.support.paths import REPOSITORY
 
 KEY, SECRET = "collegium", "the secret of a test"

@@ -16,16 +16,9 @@ from contracts.digests import sha256_digest
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.folder import FolderArtifactStore
-from orchestrator.artifacts.ports import (
-    ArtifactStore,
-    ChunkLengthError,
-    StorageFullError,
-    StoreUsage,
-    UploadProgress,
-    UploadRange,
-)
-from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import DigestMismatchError
+from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
+from orchestrator.artifacts.receiving import Space
+from orchestrator.common.errors import ChunkLengthError, DigestMismatchError, StorageFullError
 from tests.support.s3 import SECRET, S3Server
 
 LIMIT_BYTES = 1_000_000
