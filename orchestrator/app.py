@@ -57,12 +57,9 @@ from orchestrator.options import AppOptions
 from orchestrator.reports.compliance import routes as compliance
 from orchestrator.reports.overview import routes as overview
 from orchestrator.reports.progress import routes as progress
+from orchestrator.rounds import comment_routes, coordinator_routes
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
-from orchestrator.rounds.absences import routes as absences
-from orchestrator.rounds.aggregates import routes as aggregates
-from orchestrator.rounds.comments import routes as comments
-from orchestrator.rounds.communication import routes as communication
 from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
@@ -84,9 +81,7 @@ _ROUTERS = (
     drafts.router,
     rounds.router,
     messages.router,
-    absences.router,
-    aggregates.router,
-    communication.router,
+    coordinator_routes.router,
     evaluations.router,
     models.router,
     compliance.router,
@@ -104,7 +99,7 @@ _ROUTERS = (
     webhooks.router,
     sessions.router,
     users.router,
-    comments.router,
+    comment_routes.router,
     overview.router,
     progress.router,
 )

@@ -31,7 +31,7 @@ from orchestrator.identity.users import UserService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.rounds.comments.service import CommentService
+from orchestrator.rounds.comments import CommentService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.tasks.queries import SpecRepository

@@ -30,8 +30,8 @@ from orchestrator.chain.projection.state import ProposalState, RoundState
 from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository
-from orchestrator.rounds.aggregates.queries import AggregateRepository
-from orchestrator.rounds.communication.queries import load_communication
+from orchestrator.rounds.aggregates import AggregateRepository
+from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.reports import read_report
 
 

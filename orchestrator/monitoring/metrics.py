@@ -25,7 +25,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
-from orchestrator.rounds.aggregates.queries import list_forgery_alerts
+from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.tasks.responses import build_task_responses
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller

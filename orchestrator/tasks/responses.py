@@ -7,7 +7,7 @@ from contracts.api.tasks import ImprovementResponse, TaskResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
-from orchestrator.rounds.aggregates.queries import AggregateRepository
+from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
 
 

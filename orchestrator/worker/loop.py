@@ -33,7 +33,7 @@ from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
-from orchestrator.rounds.aggregates.queries import announce_forged_rounds
+from orchestrator.rounds.aggregates import announce_forged_rounds
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerRuns
 from orchestrator.settings import Settings

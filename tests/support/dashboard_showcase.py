@@ -25,8 +25,8 @@ from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService
-from orchestrator.rounds.comments.service import CommentRequest, CommentService
-from orchestrator.rounds.communication.tables import TrafficRecord
+from orchestrator.rounds.comments import CommentRequest, CommentService
+from orchestrator.rounds.tables import TrafficRecord
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services

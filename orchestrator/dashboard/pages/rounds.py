@@ -15,9 +15,9 @@ from orchestrator.dashboard.pages.tasks import load_spec_context
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.models.service import compare_models
-from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
-from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
-from orchestrator.rounds.communication.queries import load_communication
+from orchestrator.rounds.absences import load_absences
+from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_round_response, build_round_responses
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
@@ -46,7 +46,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
             task=found,
             **load_spec_context(ctx, found),
             round=build_round_responses(unit, [state], ctx.services.clock)[0],
-            absences=build_absences(state, load_absence_notes(unit, task, round_number, round_number)),
+            absences=load_absences(unit, state),
             communication=load_communication(unit, task, round_number, round_number),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
             weight_shares=compute_weight_shares(store, found.spec_digest, state),
@@ -75,7 +75,6 @@ def show_fault(
         )
         if fault is None:
             raise NotFoundError("this network has no fault in that round")
-        missed = build_absences(state, load_absence_notes(unit, task, round_number, round_number))
         comments = load_comments(unit, ctx.session, [(task, round_number)])
         faults = consortium.chain.results("fault", (), _MAX_FAULTS, None, node)
         return ctx.render(
@@ -83,7 +82,7 @@ def show_fault(
             consortium=consortium,
             task=consortium.task(task),
             fault=fault,
-            absences=[each for each in missed if each.node == node],
+            absences=[each for each in load_absences(unit, state) if each.node == node],
             comments={each.kind: each for each in comments if each.node == node},
             earlier=sum((each.task, each.round) < (task, round_number) for each in faults),
         )

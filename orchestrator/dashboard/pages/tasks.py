@@ -30,9 +30,9 @@ from orchestrator.reports.compliance.processing_record import build_processing_r
 from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.reports.progress.estimates import load_progress
-from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
-from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
-from orchestrator.rounds.communication.queries import load_communication
+from orchestrator.rounds.absences import build_absences, load_absence_notes
+from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath

@@ -16,7 +16,7 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_node, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import UnitOfWork
-from orchestrator.rounds.aggregates.queries import AggregateRepository
+from orchestrator.rounds.aggregates import AggregateRepository
 
 
 def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:

@@ -44,7 +44,7 @@ from orchestrator.governance.drafts.rules import (
     have_same_layout,
     resolve_requested_nodes,
 )
-from orchestrator.rounds.aggregates.queries import AggregateRepository
+from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.tables import SpecMetadata, TemplateStatistics
 

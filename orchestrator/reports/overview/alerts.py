@@ -18,8 +18,8 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.reports.overview.consortium import Consortium
-from orchestrator.rounds.aggregates.queries import list_forgery_alerts
-from orchestrator.rounds.comments.service import load_comments
+from orchestrator.rounds.aggregates import list_forgery_alerts
+from orchestrator.rounds.comments import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal

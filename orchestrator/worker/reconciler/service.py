@@ -12,7 +12,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.rounds.aggregates.queries import AggregateRepository
+from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
 from orchestrator.worker.reconciler import rules as reconciler

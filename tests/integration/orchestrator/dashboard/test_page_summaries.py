@@ -37,7 +37,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
-from orchestrator.rounds.aggregates.tables import AggregateRecord
+from orchestrator.rounds.tables import AggregateRecord
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.services import Services

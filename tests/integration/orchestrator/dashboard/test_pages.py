@@ -28,9 +28,9 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.rounds.absences.tables import AbsenceNote
-from orchestrator.rounds.comments.service import CommentRequest, CommentService
+from orchestrator.rounds.comments import CommentRequest, CommentService
 from orchestrator.rounds.flower.tables import FlowerRunRecord
+from orchestrator.rounds.tables import AbsenceNote
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal

@@ -12,7 +12,7 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import IndexedEvent
 from orchestrator.chain.projection.rules import Ledger
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.rounds.absences.responses import build_absences
+from orchestrator.rounds.absences import build_absences
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS

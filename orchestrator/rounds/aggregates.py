@@ -1,4 +1,7 @@
-"""Finds forged rounds. No verdict is stored, so it follows reorganisations, rebuilds and voided rounds."""
+"""Finds forged rounds by comparing the hub's aggregates with the models on chain (ADR 0101).
+
+No verdict is stored, so it follows reorganisations, rebuilds and voided rounds.
+"""
 
 import logging
 from collections.abc import Sequence
@@ -17,7 +20,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, Repository, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.rounds.aggregates.tables import AggregateRecord
+from orchestrator.rounds.tables import AggregateRecord
 
 logger = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.rounds.comments.tables import MAX_CHARACTERS, Comment
+from orchestrator.rounds.tables import MAX_CHARACTERS, Comment
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body, NoNullBytes

@@ -6,7 +6,7 @@ from fastapi import APIRouter, Query
 
 from contracts.api.base import ListPage
 from contracts.api.comments import CommentResponse
-from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep

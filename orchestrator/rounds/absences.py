@@ -12,7 +12,7 @@ from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.database import UnitOfWork
-from orchestrator.rounds.absences.tables import AbsenceNote
+from orchestrator.rounds.tables import AbsenceNote
 
 WORKING_PHASES = (Phase.TRAINING, Phase.OPENING, Phase.COMMITTING, Phase.REVEALING, Phase.ATTESTING)
 """The phases in which nodes submit messages."""
@@ -78,6 +78,11 @@ def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Se
     """
     query = select(AbsenceNote).where(AbsenceNote.task == task, AbsenceNote.round.between(first, last))
     return unit.scalars(query).all()
+
+
+def load_absences(unit: UnitOfWork, state: RoundState) -> tuple[AbsenceResponse, ...]:
+    """Return one round's absences, with the causes that its coordinator reported."""
+    return build_absences(state, load_absence_notes(unit, state.task, state.round, state.round))
 
 
 def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:

@@ -15,7 +15,7 @@ from contracts.traffic import Activity, Communication, Tier
 from orchestrator.chain.projection.lookups import require_drawn
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.database import UnitOfWork
-from orchestrator.rounds.communication.tables import TrafficRecord
+from orchestrator.rounds.tables import TrafficRecord
 
 
 def save_communication(unit: UnitOfWork, state: RoundState, node: str, report: Communication) -> None:

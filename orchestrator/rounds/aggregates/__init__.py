@@ -1,1 +1,0 @@
-"""Compares the aggregates that the hub computed with the models on chain (ADR 0101)."""

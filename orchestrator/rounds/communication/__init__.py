@@ -1,1 +1,0 @@
-"""Communication cost: the bytes that each network reports to have transferred in a round."""

@@ -1,0 +1,160 @@
+"""REST endpoints for what a round's coordinator reports: absences, aggregates and communication cost."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter, Path
+from pydantic import Field, field_validator
+from sqlalchemy import delete
+
+from contracts.api.absences import AbsenceList, WorkingPhase
+from contracts.api.base import NonNegativeInt
+from contracts.api.communication import CommunicationResponse
+from contracts.api.rounds import AggregateChecksResponse
+from contracts.digests import Digest
+from contracts.protocol.absence import AbsenceReason
+from contracts.protocol.messages import Address
+from contracts.protocol.phase import Phase
+from contracts.traffic import Communication
+from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import build_state_key
+from orchestrator.rounds.absences import load_absence_notes, load_absences
+from orchestrator.rounds.aggregates import AggregateRepository
+from orchestrator.rounds.communication import load_communication, save_communication
+from orchestrator.rounds.tables import AbsenceNote, AggregateRecord
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.bodies import Body
+from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
+from orchestrator.web.services import ServicesDep
+
+router = APIRouter(prefix="/v1/tasks/{task}", tags=["rounds"], route_class=AuthenticatedRoute)
+
+_MAX_DRAWN = 256
+
+
+class AbsenceNoteBody(Body):
+    """Why a node has not submitted its message, and since when."""
+
+    node: Address
+    reason: AbsenceReason
+    since_unix_s: NonNegativeInt
+
+
+class AbsenceNotes(Body):
+    """All absences in one phase, at most one per node."""
+
+    items: Annotated[tuple[AbsenceNoteBody, ...], Field(max_length=_MAX_DRAWN)]
+
+    @field_validator("items")
+    @classmethod
+    def _one_for_a_node(cls, items: tuple[AbsenceNoteBody, ...]) -> tuple[AbsenceNoteBody, ...]:
+        if len({note.node for note in items}) < len(items):
+            raise ValueError("two notes are about the same node")
+        return items
+
+
+@router.get("/rounds/{round_number}/absences")
+def list_absences(
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
+) -> AbsenceList:
+    """List the nodes that missed a phase of the round or are currently blocked, with the cause."""
+    with services.database.read() as unit:
+        return AbsenceList(items=load_absences(unit, require_round(unit, task, round_number)))
+
+
+@router.put("/rounds/{round_number}/absences/{phase}")
+def report_absences(
+    task: TaskInPath,
+    round_number: RoundInPath,
+    phase: Annotated[WorkingPhase, Path(description="the phase that the nodes have not completed")],
+    request: AbsenceNotes,
+    services: ServicesDep,
+    _: Caller,
+) -> AbsenceList:
+    """Report which nodes have not completed a phase of a round, and why.
+
+    The round coordinator sends this. It replaces the earlier report for that phase.
+    """
+    number = Phase[phase.upper()].value
+    notes = [
+        AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items
+    ]
+    with services.database.write() as unit:
+        state = require_round(unit, task, round_number)
+        for note in notes:
+            require_drawn(state, note.node)
+        known = load_absence_notes(unit, task, round_number, round_number)
+        if {note.node: note for note in known if note.phase == number} != {note.node: note for note in notes}:
+            unit.execute(delete(AbsenceNote).filter_by(task=task, round=round_number, phase=number))
+            unit.add_all(notes)
+        return AbsenceList(items=load_absences(unit, state))
+
+
+class AggregateReport(Body):
+    """An aggregate's digest, or zero if there is no valid one, and a hash of what it was computed from."""
+
+    inputs_digest: Digest
+    digest: Digest
+
+
+@router.get("/aggregate-checks")
+def get_aggregate_checks(task: TaskInPath, services: ServicesDep, _: Caller) -> AggregateChecksResponse:
+    """Get whether the models on chain are the aggregates that the hub computed."""
+    with services.database.read() as unit:
+        require_task(unit, task)
+        aggregates = unit[AggregateRepository]
+        return AggregateChecksResponse(
+            forged_round=aggregates.forged_rounds.get(task),
+            unchecked_rounds=tuple(aggregates.list_unchecked(unit[ProjectionRepository].final_rounds(task))),
+        )
+
+
+@router.put("/rounds/{round_number}/aggregate", status_code=HTTPStatus.NO_CONTENT)
+def report_aggregate(
+    task: TaskInPath, round_number: RoundInPath, request: AggregateReport, services: ServicesDep, _: Caller
+) -> None:
+    """Report the aggregate that the round coordinator computed, replacing an earlier report.
+
+    If the round is or becomes final with another model, the hub halts the task and raises an alert.
+    """
+    with services.database.write() as unit:
+        key = build_state_key(require_round(unit, task, round_number))
+        known = unit.get(AggregateRecord, key)
+        if known is None or (known.inputs_digest, known.digest) != (request.inputs_digest, request.digest):
+            unit.merge(AggregateRecord(key, request.inputs_digest, request.digest, is_announced=False))
+
+
+@router.get("/communication")
+def get_task_communication(task: TaskInPath, services: ServicesDep, _: Caller) -> CommunicationResponse:
+    """Get the bytes that all rounds of a task transferred in both tiers, as reported by the networks."""
+    with services.database.read() as unit:
+        return load_communication(unit, task, 1, require_task(unit, task).rounds_requested)
+
+
+@router.get("/rounds/{round_number}/communication")
+def get_round_communication(
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
+) -> CommunicationResponse:
+    """Get the bytes that a round transferred in both tiers, as reported by the networks."""
+    with services.database.read() as unit:
+        require_round(unit, task, round_number)
+        return load_communication(unit, task, round_number, round_number)
+
+
+@router.put("/rounds/{round_number}/communication/{node}")
+def report_communication(
+    task: TaskInPath,
+    round_number: RoundInPath,
+    node: NodeInPath,
+    request: Communication,
+    services: ServicesDep,
+    _: Caller,
+) -> CommunicationResponse:
+    """Report the bytes that a network has transferred in a round so far, and get the round's totals.
+
+    The round coordinator passes this on from the network's node. Counts never decrease.
+    """
+    with services.database.write() as unit:
+        save_communication(unit, require_round(unit, task, round_number), node, request)
+        return load_communication(unit, task, round_number, round_number)

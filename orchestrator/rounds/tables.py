@@ -1,0 +1,64 @@
+"""Database tables for what is reported about rounds: absences, aggregates, comments and traffic."""
+
+from sqlalchemy import String
+from sqlalchemy.orm import Mapped, mapped_column
+
+from contracts.api.comments import CommentKind
+from orchestrator.chain.projection.tables import DocumentKey
+from orchestrator.database.base import Address, DigestText, Record
+
+
+class AbsenceNote(Record):
+    """Why a drawn node has not completed a phase, as reported by the round coordinator."""
+
+    __tablename__ = "absence_notes"
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    phase: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    reason: Mapped[str] = mapped_column(String(40))
+    since_unix_s: Mapped[int]
+
+
+class AggregateRecord(Record):
+    """A round's aggregate. `digest` is zero if the accepted proposals have no valid one."""
+
+    __tablename__ = "round_aggregates"
+
+    key: Mapped[str] = mapped_column(DocumentKey, primary_key=True)
+    """The round's key in the projection."""
+    inputs_digest: Mapped[str] = mapped_column(DigestText)
+    digest: Mapped[str] = mapped_column(DigestText)
+    is_announced: Mapped[bool] = mapped_column(default=False)
+    """Whether an event has reported that the chain's model differs."""
+
+
+MAX_CHARACTERS = 500
+
+
+class Comment(Record):
+    """The latest comment of one kind about a node in a task or round."""
+
+    __tablename__ = "comments"
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    kind: Mapped[CommentKind] = mapped_column(String(10), primary_key=True)
+    text: Mapped[str] = mapped_column(String(MAX_CHARACTERS))
+    author: Mapped[str] = mapped_column(String(100))
+    created_unix_s: Mapped[int]
+
+
+class TrafficRecord(Record):
+    """One network's self-reported bytes in a round, for one tier and for training or voting."""
+
+    __tablename__ = "round_traffic"
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    tier: Mapped[str] = mapped_column(String(10), primary_key=True)
+    activity: Mapped[str] = mapped_column(String(10), primary_key=True)
+    sent_bytes: Mapped[int]
+    received_bytes: Mapped[int]
