@@ -54,9 +54,7 @@ from orchestrator.monitoring.metrics import HubCollector, Metrics
 from orchestrator.monitoring.request_metrics import RequestMetricsMiddleware
 from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
-from orchestrator.reports.compliance import routes as compliance
-from orchestrator.reports.overview import routes as overview
-from orchestrator.reports.progress import routes as progress
+from orchestrator.reports import routes as reports
 from orchestrator.rounds import comment_routes, coordinator_routes
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
@@ -84,7 +82,7 @@ _ROUTERS = (
     coordinator_routes.router,
     evaluations.router,
     models.router,
-    compliance.router,
+    reports.router,
     intents.router,
     results.router,
     tokens.router,
@@ -100,8 +98,6 @@ _ROUTERS = (
     sessions.router,
     users.router,
     comment_routes.router,
-    overview.router,
-    progress.router,
 )
 _DEFAULT_OPTIONS = AppOptions()
 

@@ -30,7 +30,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.options import AppOptions
-from orchestrator.reports.compliance.evidence import EvidenceService
+from orchestrator.reports.evidence import EvidenceService
 from orchestrator.rounds.comments import CommentService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError

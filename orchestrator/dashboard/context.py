@@ -29,7 +29,7 @@ from contracts.api.nodes import NodeResponse
 from contracts.errors import ProtocolError
 from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
-from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.reports.consortium import Consortium
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import get_operation_id

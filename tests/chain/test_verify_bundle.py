@@ -22,7 +22,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import SqlDatabase
-from orchestrator.reports.compliance.evidence import EvidenceService
+from orchestrator.reports.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
 from tests.chain.anvil import Anvil
 from tests.chain.driver import COUNCIL_LINE, FUNDER, ChainDriver, RoundScript

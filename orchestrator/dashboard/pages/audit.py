@@ -16,7 +16,7 @@ from orchestrator.audit.service import search_log
 from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import get_request_translator
-from orchestrator.reports.compliance.routes import stream_download
+from orchestrator.reports.routes import stream_download
 from orchestrator.web.bodies import NoNullBytes
 
 router = APIRouter(prefix="/audit", route_class=HtmlRoute, include_in_schema=False)

@@ -11,7 +11,7 @@ from orchestrator.dashboard.context import Outcome, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
-from orchestrator.reports.overview.alerts import build_signature_alerts
+from orchestrator.reports.alerts import build_signature_alerts
 
 router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=False)
 

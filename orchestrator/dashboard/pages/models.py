@@ -13,7 +13,7 @@ from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath
 from orchestrator.models.service import build_model_card, compare_models, list_newest_models, load_models
-from orchestrator.reports.compliance.routes import stream_download
+from orchestrator.reports.routes import stream_download
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 

@@ -15,7 +15,7 @@ from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.events.queries import StreamRepository
-from orchestrator.reports.overview.alerts import build_overview
+from orchestrator.reports.alerts import build_overview
 from orchestrator.rounds.responses import build_fault_response
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)

@@ -25,11 +25,11 @@ from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.options import AppOptions
-from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing_record import build_processing_record
-from orchestrator.reports.compliance.routes import stream_download
-from orchestrator.reports.overview.consortium import Consortium
-from orchestrator.reports.progress.estimates import load_progress
+from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.evidence import EvidenceService
+from orchestrator.reports.processing_record import build_processing_record
+from orchestrator.reports.progress import load_progress
+from orchestrator.reports.routes import stream_download
 from orchestrator.rounds.absences import build_absences, load_absence_notes
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.communication import load_communication

@@ -23,8 +23,8 @@ from orchestrator.audit import export
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.models.service import build_model_card, list_newest_models
 from orchestrator.options import AppOptions
-from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing_record import build_processing_record
+from orchestrator.reports.evidence import EvidenceService
+from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.web.timeouts import TimeoutMiddleware
 from tests.integration.orchestrator.database.test_query_counts import repeat_first_round
 from tests.support.databases import Databases, statements

@@ -2,7 +2,7 @@
 
 from contracts.api.status import JobProgress
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.reports.progress.estimates import MAX_REPORT_AGE_S, load_progress
+from orchestrator.reports.progress import MAX_REPORT_AGE_S, load_progress
 from tests.support.dashboard_scenario import (
     AARE,
     CASSARATE,

@@ -17,7 +17,7 @@ from orchestrator.governance.council.rules import filter_member_signatures
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
-from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.reports.consortium import Consortium
 from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.rounds.comments import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord

@@ -1,39 +1,55 @@
-"""REST endpoints for evidence bundles, the audit log export and records of processing activities."""
+"""REST endpoints for compliance reports, the overview and the progress of rounds."""
 
 from collections.abc import Generator
 from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
+from collegium.web.pagination import Listing, PagingDep
+from contracts.api.base import ListPage
+from contracts.api.overview import OverviewResponse
 from contracts.api.processing_record import ProcessingRecordResponse
+from contracts.api.rounds import ProgressResponse
 from contracts.audit import evidence
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.audit import export
+from orchestrator.chain.projection.lookups import require_round
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.options import AppOptions
-from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing_record import build_processing_record
+from orchestrator.reports.alerts import build_overview
+from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.evidence import EvidenceService
+from orchestrator.reports.processing_record import build_processing_record
+from orchestrator.reports.progress import EARLIER_ROUNDS, load_progress
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
-from orchestrator.web.paths import TaskInPath
+from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 
-router = APIRouter(prefix="/v1", tags=["compliance"], route_class=AuthenticatedRoute)
+router = APIRouter(prefix="/v1", route_class=AuthenticatedRoute)
 
 
 def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
     return {200: {"content": {media_type: {"schema": {"type": "string", "format": "binary"}}}}}
 
 
-@router.get("/tasks/{task}/evidence", response_class=ClosingStream, responses=_file(evidence.MEDIA_TYPE))
+@router.get(
+    "/tasks/{task}/evidence",
+    tags=["compliance"],
+    response_class=ClosingStream,
+    responses=_file(evidence.MEDIA_TYPE),
+)
 def export_evidence(task: TaskInPath, request: Request, services: ServicesDep, caller: Caller) -> Response:
     """Download a zip file of the task's artifacts and the audit log, for `collegium verify --bundle`."""
     chunks = services[EvidenceService].bundle(task)
     return stream_download(request, caller, chunks, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
 
 
-@router.get("/audit/export", response_class=ClosingStream, responses=_file(export.MEDIA_TYPE))
+@router.get(
+    "/audit/export", tags=["compliance"], response_class=ClosingStream, responses=_file(export.MEDIA_TYPE)
+)
 def export_audit_log(request: Request, services: ServicesDep, caller: Caller) -> Response:
     """Download the audit log as JSON Lines, for `collegium audit verify`."""
     return stream_download(
@@ -41,11 +57,32 @@ def export_audit_log(request: Request, services: ServicesDep, caller: Caller) ->
     )
 
 
-@router.get("/tasks/{task}/processing-record")
+@router.get("/tasks/{task}/processing-record", tags=["compliance"])
 def get_processing_record(task: TaskInPath, services: ServicesDep, _: Caller) -> ProcessingRecordResponse:
     """Get the task's GDPR record of processing activities, and what the data controller must fill in."""
     with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
+
+
+@router.get("/overview", tags=["health"])
+def get_overview(services: ServicesDep, caller: Caller) -> OverviewResponse:
+    """Get the caller's pending decisions and the hub's problems, as on the dashboard's first page."""
+    with services.database.read() as unit:
+        return build_overview(Consortium(unit, services.clock), caller)
+
+
+@router.get("/tasks/{task}/rounds/{round_number}/progress", tags=["rounds"])
+def list_progress(
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
+) -> ListPage[ProgressResponse]:
+    """List the progress and estimated time left of each network that is currently working on a round."""
+    listing = Listing(f"progress of {task}/{round_number}", (str,))
+    with services.database.read() as unit:
+        require_round(unit, task, round_number)
+        after = max(0, round_number - 1 - EARLIER_ROUNDS)
+        rounds = unit[ProjectionRepository].rounds_after(task, after, round_number - after)
+        found = load_progress(unit, rounds, services.clock.now_unix_s())
+    return paging.paginate(listing, found, lambda each: (each.node.lower(),))
 
 
 def stream_download(

@@ -1,1 +1,0 @@
-"""Compliance reports for auditors and data protection officers."""

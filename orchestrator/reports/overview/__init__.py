@@ -1,1 +1,0 @@
-"""The consortium overview: pending decisions and operational problems."""

@@ -1,1 +1,0 @@
-"""The progress of open rounds, from the chain and the networks' status reports."""
