@@ -40,7 +40,6 @@ from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
 from orchestrator.webhooks.http import HttpReceivers
-from orchestrator.webhooks.ports import WebhookReceivers
 from orchestrator.webhooks.service import WebhookKey, WebhookService
 
 
@@ -48,7 +47,7 @@ from orchestrator.webhooks.service import WebhookKey, WebhookService
 class WebhookConfig:
     """The HTTP sender and master key for webhooks. Webhooks are disabled if `key` is None."""
 
-    receivers: WebhookReceivers = field(default_factory=lambda: HttpReceivers(development=False))
+    receivers: HttpReceivers = field(default_factory=lambda: HttpReceivers(development=False))
     key: WebhookKey | None = None
 
 

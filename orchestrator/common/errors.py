@@ -41,3 +41,7 @@ class ChunkLengthError(UnprocessableError):
     """The request body's length does not match its `Content-Range`."""
 
     code = "wrong_chunk_length"
+
+
+class WebhookDeliveryError(Exception):
+    """A webhook's receiver did not respond."""

@@ -19,12 +19,12 @@ from standardwebhooks import Webhook
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import WebhookRefusedError
+from orchestrator.common.errors import WebhookDeliveryError, WebhookRefusedError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
-from orchestrator.webhooks.ports import WebhookDeliveryError, WebhookReceivers
+from orchestrator.webhooks.http import HttpReceivers
 from orchestrator.webhooks.service import WebhookKey
 from orchestrator.webhooks.tables import MAX_ERROR_LENGTH, Delivery, Subscription
 
@@ -52,7 +52,7 @@ class WebhookDeliveries:
     """
 
     database: Database
-    receivers: WebhookReceivers
+    receivers: HttpReceivers
     key: WebhookKey
     clock: Clock
     _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(_MAX_THREADS, "webhook"))

@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from collegium.http.ca_bundle import CaBundleError, load_ssl_context
-from orchestrator.common.errors import WebhookRefusedError
+from orchestrator.common.errors import WebhookDeliveryError, WebhookRefusedError
 from orchestrator.webhooks.addresses import Address, is_public, resolve
-from orchestrator.webhooks.ports import WebhookDeliveryError
 
 if TYPE_CHECKING:
     import httpx

@@ -23,7 +23,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.revocation import collect_issuers, find_signer
 from orchestrator.web.access.principal import Principal
-from orchestrator.webhooks.ports import WebhookReceivers
+from orchestrator.webhooks.http import HttpReceivers
 from orchestrator.webhooks.tables import TEST_EVENT, Delivery, Subscription
 
 _SALT_BYTES = 16
@@ -52,7 +52,7 @@ class WebhookService:
     """
 
     database: Database
-    receivers: WebhookReceivers
+    receivers: HttpReceivers
     key: WebhookKey | None
     clock: Clock
 
@@ -83,7 +83,7 @@ class WebhookService:
         salt = secrets.token_bytes(_SALT_BYTES)
         with self.database.write() as unit:
             limit = MAX_SUBSCRIPTIONS if caller.node is None else MAX_SUBSCRIPTIONS_PER_NODE
-            if len(unit.scalars(select(Subscription.id).filter_by(node=caller.node)).all()) >= limit:
+            if unit.count(Subscription, Subscription.node == caller.node) >= limit:
                 raise UnprocessableError(f"you have {limit} webhooks already; remove one first")
             created = Subscription(
                 url, [*kinds], salt, unit[StreamRepository].last_id(), self.clock.now_unix_s()
@@ -101,15 +101,10 @@ class WebhookService:
     def with_newest_deliveries(self, caller: Principal) -> Sequence[tuple[Subscription, Delivery | None]]:
         """Return all subscriptions, each with its most recently attempted delivery."""
         newest = select(func.max(Delivery.id)).where(Delivery.attempts > 0).group_by(Delivery.subscription)
+        is_newest = (Delivery.subscription == Subscription.id) & Delivery.id.in_(newest)
+        query = _select_visible(caller).add_columns(Delivery).outerjoin(Delivery, is_newest)
         with self.database.read() as unit:
-            tried = {
-                each.subscription: each
-                for each in unit.scalars(select(Delivery).where(Delivery.id.in_(newest)))
-            }
-            return [
-                (each, tried.get(each.id))
-                for each in unit.scalars(_select_visible(caller).order_by(Subscription.id))
-            ]
+            return [(row.Subscription, row.Delivery) for row in unit.execute(query.order_by(Subscription.id))]
 
     def remove(self, caller: Principal, subscription: int) -> None:
         """Delete a subscription and its deliveries, or raise `NotFoundError`."""

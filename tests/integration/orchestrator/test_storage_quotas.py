@@ -42,7 +42,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 class ReceiversDouble:
-    """``WebhookReceivers`` that accept any URL."""
+    """``HttpReceivers`` that accept any URL."""
 
     def check(self, url: str) -> None:
         """Allow the URL."""

@@ -17,7 +17,7 @@ from standardwebhooks import Webhook
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
-from orchestrator.common.errors import WebhookRefusedError
+from orchestrator.common.errors import WebhookDeliveryError, WebhookRefusedError
 from orchestrator.composition import WebhookConfig
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease import LeaseLostError
@@ -26,7 +26,6 @@ from orchestrator.events.rules import Announcement
 from orchestrator.webhooks.addresses import Address, is_public
 from orchestrator.webhooks.deliveries import CLAIM_S, MAX_ATTEMPTS, WebhookDeliveries, backoff_s
 from orchestrator.webhooks.http import HttpReceivers
-from orchestrator.webhooks.ports import WebhookDeliveryError
 from orchestrator.webhooks.service import WebhookKey, is_kind_pattern
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker
