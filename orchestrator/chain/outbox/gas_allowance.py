@@ -5,14 +5,15 @@ elsewhere are free: those of rounds for which the node was drawn, and its first 
 a message cost gas and was rejected on chain, sending it again is charged.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from collegium.web.errors import TooManyRequestsError
 from contracts.protocol.terms import DAY_S
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import Intent
-from orchestrator.chain.outbox.service import enqueue_with_existing
+from orchestrator.chain.outbox.rules import Intent, message_key
+from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import NodeMessageCall, RelayApproval, RoundMessageCall
 from orchestrator.database import UnitOfWork
 
@@ -27,7 +28,7 @@ class GasAllowance:
     daily_gas: int
 
     def enqueue(
-        self, unit: UnitOfWork, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
+        self, unit: UnitOfWork, preloaded: Mapping[str, Intent], call: CallForNode, now_unix_s: int
     ) -> Intent:
         """Add a node's contract call to the outbox, charge its daily gas allowance, and return the entry.
 
@@ -35,8 +36,7 @@ class GasAllowance:
 
         Args:
             unit: A database transaction opened for writing.
-            known: The outbox entry that already has this key, read in the same transaction, or None.
-            key: The idempotency key.
+            preloaded: Outbox entries by key, read in the same transaction, with this call's if it has one.
             call: The call to send.
             now_unix_s: The current time.
 
@@ -44,10 +44,12 @@ class GasAllowance:
             TooManyRequestsError: The node has used up today's allowance.
             ConflictError: A different call has this key.
         """
+        key = message_key(call)
+        known = preloaded.get(key)
         if (known is not None and not known.can_requeue) or _is_free(unit, known, call):
-            return enqueue_with_existing(unit, known, key, call, now_unix_s)
+            return enqueue(unit, key, call, now_unix_s, preloaded)
         self._check(unit, call.message.node, now_unix_s)
-        intent = enqueue_with_existing(unit, known, key, call, now_unix_s)
+        intent = enqueue(unit, key, call, now_unix_s, preloaded)
         unit[OutboxRepository].charge(intent)
         return intent
 

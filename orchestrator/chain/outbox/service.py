@@ -1,10 +1,13 @@
 """Queues intents and puts each on chain exactly once: sign, store, broadcast, confirm."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import cast
+
+from structlog.contextvars import bound_contextvars
 
 from collegium.chain.errors import NonceUsedError
 from collegium.chain.transactions import Fees, SignedTransaction
@@ -12,7 +15,6 @@ from collegium.system.clock import has_elapsed
 from collegium.web.correlation import correlation_id
 from collegium.web.errors import ConflictError
 from contracts.api.ledger import IntentStatus
-from orchestrator.chain.outbox.logs import describe_intents, log_context
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import (
     AWAITING_REINCLUSION,
@@ -52,7 +54,9 @@ _MAX_BATCH_SIZE = 100
 logger = logging.getLogger(__name__)
 
 
-def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
+def enqueue(
+    unit: UnitOfWork, key: str, call: Call, now_unix_s: int, preloaded: Mapping[str, Intent] | None = None
+) -> Intent:
     """Queue a contract call for the hub to send to the chain, and return its outbox entry. Idempotent.
 
     If the same call already has this key, its entry is returned. A rejected entry had no effect, so it is
@@ -63,33 +67,12 @@ def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
         key: The idempotency key.
         call: The contract call.
         now_unix_s: The current time.
+        preloaded: The result of `by_keys`, if this transaction has already looked up the key.
 
     Raises:
         ConflictError: A different call has this key.
     """
-    return enqueue_with_existing(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
-
-
-def enqueue_with_existing(
-    unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int
-) -> Intent:
-    """Queue a contract call for the hub to send to the chain, and return its outbox entry. Idempotent.
-
-    For callers that have already looked up the key.
-
-    If ``known`` has the same call, it is returned unchanged. If the chain rejected it, it is queued again
-    with the new call.
-
-    Args:
-        unit: A database write transaction.
-        known: The outbox entry that has this key, read in the same transaction, or None.
-        key: The idempotency key.
-        call: The contract call.
-        now_unix_s: The current time.
-
-    Raises:
-        ConflictError: A different call has this key.
-    """
+    known = unit[OutboxRepository].by_key(key) if preloaded is None else preloaded.get(key)
     if known is None:
         return unit[OutboxRepository].add(key, call, None, now_unix_s, correlation_id())
     if known.can_requeue:
@@ -496,3 +479,23 @@ def _split_evenly(total: int, parts: int) -> list[int]:
     """Split a total into equal integer parts; the first gets the remainder."""
     share, rest = divmod(total, parts)
     return [share + rest, *[share] * (parts - 1)]
+
+
+@contextmanager
+def log_context(*intents: Intent) -> Iterator[None]:
+    """Add these outbox entries' IDs and correlation IDs to everything logged in the `with` block."""
+    facts: dict[str, object] = {}
+    if len(intents) == 1:
+        (intent,) = intents
+        facts = {"intent": intent.id, "kind": call_kind(intent.call), "correlation_id": intent.correlation_id}
+    elif intents:
+        facts = {"intents": [each.id for each in intents]}
+        facts["correlation_ids"] = [each.correlation_id for each in intents]
+    with bound_contextvars(**facts):
+        yield
+
+
+def describe_intents(intents: Sequence[Intent]) -> str:
+    """Describe outbox entries for a log: the first one's ID and idempotency key, and how many follow."""
+    more = f" and {len(intents) - 1} more" if len(intents) > 1 else ""
+    return f"intent {intents[0].id} ({intents[0].key}){more}"

@@ -153,9 +153,7 @@ class MessageService:
         """Queue a message on behalf of its sender. `known` holds the intents read in this transaction."""
         now_unix_s = self.clock.now_unix_s()
         try:
-            intent = self.allowance.enqueue(
-                unit, known.get(request.key), request.key, request.call, now_unix_s
-            )
+            intent = self.allowance.enqueue(unit, known, request.call, now_unix_s)
         except errors.ConflictError as error:
             return error
         except errors.TooManyRequestsError as error:
@@ -220,9 +218,9 @@ class MessageService:
     def _relay_node_message(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
         key = message_key(call)
         with self.database.write() as unit:
-            known = unit[OutboxRepository].by_key(key)
-            if known is not None and _is_duplicate(known, call):
-                return known
+            known = unit[OutboxRepository].by_keys([key])
+            if key in known and _is_duplicate(known[key], call):
+                return known[key]
             if unit[ProjectionRepository].last_block() is None:
                 raise errors.UnavailableError("the worker has not read the chain yet; try again in a moment")
             node, now_unix_s = require_node(unit, call.message.node), chain_time_unix_s(unit, self.clock)
@@ -233,7 +231,7 @@ class MessageService:
                 task = require_task(unit, call.message.task)
                 last = unit[ProjectionRepository].approval(task.task, node.node)
                 admission.check_approval(call.message, node, task, last.policy_digest if last else None)
-            return self.allowance.enqueue(unit, known, key, call, self.clock.now_unix_s())
+            return self.allowance.enqueue(unit, known, call, self.clock.now_unix_s())
 
     def _check(self, unit: UnitOfWork, request: _RelayRequest, node: NodeState | None) -> None:
         # Cache the round per block: it is large, and all nodes send their messages at the same time.

@@ -13,8 +13,8 @@ from structlog.contextvars import clear_contextvars
 from collegium.system.redaction import REDACTED
 from collegium.web.correlation import correlation_id, set_correlation_id
 from contracts.api.ledger import IntentStatus
-from orchestrator.chain.outbox.logs import log_context
 from orchestrator.chain.outbox.rules import Intent
+from orchestrator.chain.outbox.service import log_context
 from orchestrator.chain.ports import RequestRound
 from orchestrator.monitoring.logs import log_handler
 
