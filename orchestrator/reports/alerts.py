@@ -144,10 +144,8 @@ def build_signature_alerts(consortium: Consortium) -> Iterator[Alert]:
     if council is None or head is None:
         return
     for record in consortium.unit[GovernanceActionRepository].unexecuted(head.timestamp_unix_s, _MAX_ACTIONS):
-        action, lacking = (
-            record.file.action,
-            council.threshold - len(filter_member_signatures(record.file, council)),
-        )
+        file = record.file
+        action, lacking = file.action, council.threshold - len(filter_member_signatures(file, council))
         if lacking > 0:
             yield Alert(
                 kind="action",

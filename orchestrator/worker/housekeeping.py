@@ -10,7 +10,7 @@ from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
-from orchestrator.governance.council.tables import GovernanceActionRow
+from orchestrator.governance.council.tables import ActionRecord
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.rounds.flower.tables import FlowerRunRecord
@@ -34,7 +34,7 @@ def delete_expired_rows(database: Database, clock: Clock) -> None:
         needed = [unit.scalar(select(func.min(event))) for event in of_webhooks]
         unit[StreamRepository].remove_before(oldest_unix_s, needed)
         unit.execute(delete(FlowerRunRecord).where(FlowerRunRecord.changed_unix_s < oldest_unix_s))
-        unit.execute(delete(GovernanceActionRow).where(GovernanceActionRow.expiry_unix_s < oldest_unix_s))
+        unit.execute(delete(ActionRecord).where(ActionRecord.expiry_unix_s < oldest_unix_s))
         ended_long_ago = InviteRecord.expires_unix_s < now_unix_s - INVITE_RETENTION_S
         unit.execute(delete(InviteRecord).where(ended_long_ago, InviteRecord.enrolment.is_(None)))
         remove_expired(unit, TokenRecord, now_unix_s)

@@ -9,85 +9,70 @@ from orchestrator.chain.projection.document_kinds import KINDS
 from orchestrator.chain.projection.state import ExecutedAction
 from orchestrator.chain.projection.tables import DOCUMENTS
 from orchestrator.database import Repository
-from orchestrator.governance.council.rules import INTENT_PREFIX, GovernanceActionRecord, derive_topic
-from orchestrator.governance.council.tables import GovernanceActionRow
+from orchestrator.governance.council.rules import INTENT_PREFIX, derive_topic
+from orchestrator.governance.council.tables import ActionRecord
 
 
 class GovernanceActionRepository(Repository):
     """Stores governance actions with their signatures. Lists are sorted newest first."""
 
-    def get(self, digest: str) -> GovernanceActionRecord | None:
+    def get(self, digest: str) -> ActionRecord | None:
         """Return the action with this digest, if any."""
-        return next(iter(self._newest(GovernanceActionRow.digest == digest)), None)
+        return next(iter(self._newest(ActionRecord.digest == digest)), None)
 
-    def latest_by_topic(self, topic: str) -> GovernanceActionRecord | None:
+    def latest_by_topic(self, topic: str) -> ActionRecord | None:
         """Return the newest governance action with the deduplication key `topic`, or None.
 
         The key identifies the node for an admission, the spec for a new task, and otherwise the calldata.
         """
-        return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
+        return next(iter(self._newest(ActionRecord.topic == topic, limit=1)), None)
 
-    def before(self, number: int, limit: int) -> list[GovernanceActionRecord]:
+    def before(self, number: int, limit: int) -> list[ActionRecord]:
         """Return up to `limit` actions whose row id is smaller than `number`."""
-        return self._newest(GovernanceActionRow.id < number, limit=limit)
+        return self._newest(ActionRecord.id < number, limit=limit)
 
-    def unsent(self, signatures: int, now_unix_s: int) -> list[GovernanceActionRecord]:
+    def unsent(self, signatures: int, now_unix_s: int) -> list[ActionRecord]:
         """Return unexpired governance actions with at least `signatures` signatures, yet to be sent.
 
         These have no entry in the outbox (the hub's queue of chain transactions), or only a refused one.
         """
         sent = select(IntentRow.id).where(
-            IntentRow.key == INTENT_PREFIX + GovernanceActionRow.digest,
+            IntentRow.key == INTENT_PREFIX + ActionRecord.digest,
             IntentRow.status != IntentStatus.REFUSED.value,
         )
         return self._newest(
-            GovernanceActionRow.signatures >= signatures,
-            GovernanceActionRow.expiry_unix_s >= now_unix_s,
+            ActionRecord.signatures >= signatures,
+            ActionRecord.expiry_unix_s >= now_unix_s,
             ~sent.exists(),
         )
 
-    def unexecuted(self, now_unix_s: int, limit: int) -> list[GovernanceActionRecord]:
+    def unexecuted(self, now_unix_s: int, limit: int) -> list[ActionRecord]:
         """Return up to `limit` actions that have neither expired nor been executed."""
-        done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedAction], key=GovernanceActionRow.digest)
-        return self._newest(GovernanceActionRow.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
+        done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedAction], key=ActionRecord.digest)
+        return self._newest(ActionRecord.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
 
     def references_digest(self, digest: str) -> bool:
         """Return whether any action refers to this artifact."""
         return bool(
-            self._newest(cast(GovernanceActionRow.file, String).contains(digest, autoescape=True), limit=1)
+            self._newest(cast(ActionRecord.document, String).contains(digest, autoescape=True), limit=1)
         )
 
-    def save(self, file: GovernanceActionFile, now_unix_s: int) -> GovernanceActionRecord:
+    def save(self, file: GovernanceActionFile, now_unix_s: int) -> ActionRecord:
         """Insert an action, or replace the signatures of an existing one."""
         action, digest = file.action, file.action.digest
-        row = self._session.scalar(select(GovernanceActionRow).filter_by(digest=digest))
+        row = self.get(digest)
         if row is None:
-            row = GovernanceActionRow(
-                digest=digest, expiry_unix_s=action.expiry_unix_s, created_unix_s=now_unix_s
-            )
+            row = ActionRecord(digest=digest, expiry_unix_s=action.expiry_unix_s, created_unix_s=now_unix_s)
             row.topic = derive_topic(action.call)
             self._session.add(row)
-        row.file, row.signatures = file.model_dump(mode="json"), len(file.signatures)
+        row.document, row.signatures = file.model_dump(mode="json"), len(file.signatures)
         self._session.flush()
-        return _record(row)
+        return row
 
     def remove(self, digest: str) -> None:
         """Delete an action."""
-        self._session.execute(delete(GovernanceActionRow).filter_by(digest=digest))
+        self._session.execute(delete(ActionRecord).filter_by(digest=digest))
 
-    def _newest(
-        self, *conditions: ColumnElement[bool], limit: int | None = None
-    ) -> list[GovernanceActionRecord]:
-        query = (
-            select(GovernanceActionRow)
-            .where(*conditions)
-            .order_by(GovernanceActionRow.id.desc())
-            .limit(limit)
-        )
-        return [_record(row) for row in self._session.scalars(query)]
-
-
-def _record(row: GovernanceActionRow) -> GovernanceActionRecord:
-    return GovernanceActionRecord(
-        row.id, row.digest, GovernanceActionFile.model_validate(row.file), row.created_unix_s
-    )
+    def _newest(self, *conditions: ColumnElement[bool], limit: int | None = None) -> list[ActionRecord]:
+        query = select(ActionRecord).where(*conditions).order_by(ActionRecord.id.desc()).limit(limit)
+        return list(self._session.scalars(query))

@@ -4,8 +4,6 @@ Only the action and its signatures are stored. Its status is derived from the ch
 correct after a reorganisation, a change of the council, or an execution that bypassed the hub.
 """
 
-from dataclasses import dataclass
-
 from contracts.api.council import GovernanceActionStatus
 from contracts.protocol.governance_actions import Admit, CreateTask, GovernanceActionFile, GovernanceCall
 from orchestrator.chain.outbox.rules import Intent
@@ -13,16 +11,6 @@ from orchestrator.chain.projection.state import CouncilState
 
 INTENT_PREFIX = "action:"
 """Prefix of an action's digest in its outbox key."""
-
-
-@dataclass(frozen=True)
-class GovernanceActionRecord:
-    """A stored action. Each signature belonged to a council member when it was added."""
-
-    id: int
-    digest: str
-    file: GovernanceActionFile
-    created_unix_s: int
 
 
 def derive_topic(call: GovernanceCall) -> str:

@@ -42,13 +42,12 @@ from orchestrator.governance.council.checks import check_call, is_in_effect
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import (
     INTENT_PREFIX,
-    GovernanceActionRecord,
     derive_status,
     derive_topic,
     filter_member_signatures,
     with_quorum,
 )
-from orchestrator.governance.council.tables import GovernanceActionRow
+from orchestrator.governance.council.tables import ActionRecord
 from orchestrator.tasks.responses import build_task_response
 
 MAX_ACTIONS = 1_000
@@ -265,10 +264,8 @@ class GovernanceActionService:
         file.action.require_for(self.deployment)
         digest = file.action.digest
         with self.database.read() as unit:
-            known, given = (
-                unit[GovernanceActionRepository].get(digest),
-                filter_member_signatures(file, _council(unit)),
-            )
+            known = unit[GovernanceActionRepository].get(digest)
+            given = filter_member_signatures(file, _council(unit))
         kept = {} if known is None else known.file.signatures
         new = {member: signature for member, signature in given.items() if kept.get(member) != signature}
         for member, signature in new.items():
@@ -281,9 +278,9 @@ class GovernanceActionService:
             check_stored_task(self.artifacts, file.action.call.terms)
         return new
 
-    def _add(self, unit: UnitOfWork, action: GovernanceAction, limit: int) -> GovernanceActionRecord:
+    def _add(self, unit: UnitOfWork, action: GovernanceAction, limit: int) -> ActionRecord:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
-        if unit.count(GovernanceActionRow, GovernanceActionRow.expiry_unix_s >= chain_unix_s) >= limit:
+        if unit.count(ActionRecord, ActionRecord.expiry_unix_s >= chain_unix_s) >= limit:
             raise ConflictError(
                 f"the hub keeps {limit} actions; discard some, or use `collegium council send`"
             )
@@ -351,7 +348,7 @@ def queue_executable_actions(database: Database, clock: Clock) -> None:
 
 
 def _call_to_send(
-    unit: UnitOfWork, record: GovernanceActionRecord, now_unix_s: int, *, is_forced: bool = False
+    unit: UnitOfWork, record: ActionRecord, now_unix_s: int, *, is_forced: bool = False
 ) -> ExecuteAction | None:
     file = with_quorum(record.file, unit[ProjectionRepository].council() or CouncilState())
     if file is None or unit[ProjectionRepository].executed_actions([record.digest]):
@@ -366,17 +363,16 @@ def _call_to_send(
 
 
 def _responses(
-    unit: UnitOfWork, records: Sequence[GovernanceActionRecord], clock: Clock
+    unit: UnitOfWork, records: Sequence[ActionRecord], clock: Clock
 ) -> list[GovernanceActionResponse]:
-    council, now_unix_s = (
-        unit[ProjectionRepository].council() or CouncilState(),
-        chain_time_unix_s(unit, clock),
-    )
+    council = unit[ProjectionRepository].council() or CouncilState()
+    now_unix_s = chain_time_unix_s(unit, clock)
     executed = unit[ProjectionRepository].executed_actions([record.digest for record in records])
     intents = unit[OutboxRepository].by_keys([INTENT_PREFIX + record.digest for record in records])
 
-    def response(record: GovernanceActionRecord) -> GovernanceActionResponse:
-        call, done = record.file.action.call, executed.get(record.digest)
+    def response(record: ActionRecord) -> GovernanceActionResponse:
+        file, done = record.file, executed.get(record.digest)
+        call = file.action.call
         intent = intents.get(INTENT_PREFIX + record.digest)
         task = getattr(call, "task", None)
         if done and isinstance(call, CreateTask):
@@ -384,10 +380,11 @@ def _responses(
             task = next((each.task for each in of_spec if each.terms == call.terms), None)
         return GovernanceActionResponse.from_source(
             record,
+            file=file,
             action=record.digest,
             kind=call.kind,
-            status="executed" if done else derive_status(record.file, council, intent, now_unix_s),
-            signed=done.signers if done else tuple(filter_member_signatures(record.file, council)),
+            status="executed" if done else derive_status(file, council, intent, now_unix_s),
+            signed=done.signers if done else tuple(filter_member_signatures(file, council)),
             threshold=council.threshold,
             task=task,
             intent=None if intent is None else intent.id,
@@ -405,5 +402,5 @@ def _council(unit: UnitOfWork) -> CouncilState:
     return council
 
 
-def _announcement(kind: str, record: GovernanceActionRecord) -> Announcement:
+def _announcement(kind: str, record: ActionRecord) -> Announcement:
     return Announcement(kind, facts={"action": record.digest, "kind": record.file.action.call.kind})
