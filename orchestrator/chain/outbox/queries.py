@@ -11,6 +11,7 @@ from sqlalchemy.exc import IntegrityError
 
 from collegium.chain.transactions import Fees, SignedTransaction
 from collegium.web.errors import ConflictError
+from collegium.web.keyset import Page
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.rules import (
     IN_FLIGHT,
@@ -106,7 +107,7 @@ class OutboxRepository(Repository):
 
     def newest_before(
         self, intent_id: int, limit: int, *, status: IntentStatus | None, task: int | None
-    ) -> list[Intent]:
+    ) -> Page[Intent]:
         """Return a page of the outbox's contract calls (intents), newest first.
 
         Args:
@@ -115,12 +116,13 @@ class OutboxRepository(Repository):
             status: Filter by status, or None.
             task: Filter by task, or None.
         """
-        query = select(IntentRow).where(IntentRow.id < intent_id).order_by(IntentRow.id.desc()).limit(limit)
+        query = select(IntentRow).where(IntentRow.id < intent_id).order_by(IntentRow.id.desc())
         if status is not None:
             query = query.where(IntentRow.status == status.value)
         if task is not None:
             query = query.where(IntentRow.task == task)
-        return [_intent(row) for row in self._session.scalars(query)]
+        found = self._session.scalars(query.limit(limit + 1)).all()
+        return Page.from_rows(found, limit, lambda row: (row.id,)).map(_intent)
 
     def list_unfinalised(self, block_number: int, limit: int) -> list[Intent]:
         """Return up to ``limit`` outbox calls that are mined but not yet marked as final, oldest first.

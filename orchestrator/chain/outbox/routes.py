@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 
 from collegium.web.errors import NotFoundError
-from collegium.web.keyset import NEWEST, Page
+from collegium.web.keyset import NEWEST
 from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
@@ -32,10 +32,8 @@ def list_intents(
     listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
     before = paging.number(listing, NEWEST)
     with services.database.read() as unit:
-        found = unit[OutboxRepository].newest_before(before, paging.limit + 1, status=status, task=task)
-    return listing.to_response(
-        Page.from_rows(found, paging.limit, lambda intent: (intent.id,)).map(build_intent_response)
-    )
+        page = unit[OutboxRepository].newest_before(before, paging.limit, status=status, task=task)
+    return listing.to_response(page.map(build_intent_response))
 
 
 @router.get("/{intent}")

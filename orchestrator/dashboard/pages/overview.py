@@ -6,7 +6,7 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
 from collegium.web.errors import UnavailableError
-from collegium.web.keyset import NEWEST, Page
+from collegium.web.keyset import NEWEST
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
@@ -68,15 +68,11 @@ def show_ledger(
 ) -> Response:
     """Show points and payouts by network, recent faults, and the hub's transactions."""
     with ctx.read_consortium() as consortium:
-        found = consortium.unit[OutboxRepository].newest_before(
-            before, _ROWS + 1, status=status or None, task=None
-        )
-        intents = Page.from_rows(found, _ROWS, lambda intent: (intent.id,))
+        unit = consortium.unit
+        intents = unit[OutboxRepository].newest_before(before, _ROWS, status=status or None, task=None)
         return ctx.render(
             "ledger",
             consortium=consortium,
-            faults=[
-                build_fault_response(consortium.unit, each) for each in consortium.chain.newest_faults(_ROWS)
-            ],
+            faults=[build_fault_response(unit, each) for each in consortium.chain.newest_faults(_ROWS)],
             intents=intents.map(lambda intent: (build_intent_response(intent), intent.changed_unix_s)),
         )
