@@ -36,7 +36,6 @@ from orchestrator.database import Database
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council import routes as council
-from orchestrator.governance.council import task_routes as task_actions
 from orchestrator.governance.drafts import routes as drafts
 from orchestrator.governance.enrolment import routes as enrolment
 from orchestrator.governance.members import routes as nodes
@@ -75,7 +74,7 @@ _ROUTERS = (
     council.router,
     nodes.router,
     tasks.router,
-    task_actions.router,
+    council.task_router,
     drafts.router,
     rounds.router,
     messages.router,

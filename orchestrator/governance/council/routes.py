@@ -8,17 +8,28 @@ from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
 from collegium.web.pagination import Listing, PagingDep
-from contracts.api.base import ListPage
+from collegium.web.preconditions import ExpectedVersions
+from contracts.api.base import ListPage, Name
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest
-from contracts.protocol.governance_actions import GovernanceActionFile, GovernanceCall, MemberSignature
+from contracts.protocol.governance_actions import (
+    Cancel,
+    GovernanceActionFile,
+    GovernanceCall,
+    MemberSignature,
+    Pause,
+    Unpause,
+)
 from contracts.protocol.messages import Address
+from contracts.protocol.terms import Terms
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
+from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)
+task_router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)
 
 ActionInPath = Annotated[Digest, Path(description="the action's EIP-712 digest")]
 StatusInQuery = Annotated[Literal["waiting"] | None, Query(description="only those that lack signatures")]
@@ -94,3 +105,43 @@ def sign_action(
 ) -> GovernanceActionResponse:
     """Add a council member's signature. Any authenticated client may submit it."""
     return services[GovernanceActionService].sign(digest, request.member, request.signature)
+
+
+class TaskRequest(Body):
+    """A task to create. Its spec and initial adapter must already be uploaded."""
+
+    name: Name
+    terms: Terms
+
+
+@task_router.post("", status_code=HTTPStatus.ACCEPTED)
+def create_task(request: TaskRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
+    """Draft the governance action that creates a task. Idempotent."""
+    return services[GovernanceActionService].create_task(request.name, request.terms)
+
+
+@task_router.post("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
+def pause_task(
+    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
+) -> GovernanceActionResponse:
+    """Draft the governance action that pauses a task.
+
+    Pausing aborts the task's open round, without recording a failure against any node.
+    """
+    return services[GovernanceActionService].change_task(Pause(task=task), expected)
+
+
+@task_router.delete("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
+def unpause_task(
+    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
+) -> GovernanceActionResponse:
+    """Draft the action that resumes a paused task."""
+    return services[GovernanceActionService].change_task(Unpause(task=task), expected)
+
+
+@task_router.post("/{task}/cancellation", status_code=HTTPStatus.ACCEPTED)
+def cancel_task(
+    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
+) -> GovernanceActionResponse:
+    """Draft the action that cancels a task. An open round is finished first."""
+    return services[GovernanceActionService].change_task(Cancel(task=task), expected)
