@@ -3,6 +3,7 @@
 Label values come from fixed sets, so a client cannot create new time series.
 """
 
+import collections
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -26,7 +27,6 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
 from orchestrator.rounds.aggregates import list_forgery_alerts
-from orchestrator.tasks.responses import build_task_responses
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.webhooks.tables import Delivery
@@ -112,10 +112,7 @@ class HubCollector(Collector):
 
 
 def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
-    statuses: list[str] = [
-        task.status for task in build_task_responses(unit, unit[ProjectionRepository].tasks())
-    ]
-    tasks = {status: statuses.count(status) for status in set(statuses)}
+    tasks = collections.Counter[str](task.status for task in unit[ProjectionRepository].tasks())
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
     forged = len(list_forgery_alerts(unit, now_unix_s))
     yield GaugeMetricFamily("collegium_forged_rounds", "Forged rounds that await the council.", forged)

@@ -8,7 +8,6 @@ from collegium.web.errors import ApiError, NotFoundError, TooLargeError
 from contracts.aggregation.spec import get_weighting
 from contracts.api.models import NetworkReportResponse
 from contracts.errors import ProtocolError
-from contracts.protocol.settlement import Standing
 from contracts.task.proposal import weigh_proposals
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
@@ -31,9 +30,7 @@ def compute_weight_shares(artifacts: ArtifactStore, spec_digest: str, state: Rou
     Identical proposals split one share. The result is empty unless the task weights networks by size and the
     hub has all files.
     """
-    accepted = {
-        each.node: each.adapter_digest for each in state.proposals if each.standing is Standing.ACCEPTED
-    }
+    accepted = {each.node: each.adapter_digest for each in state.accepted}
     copies = Counter(accepted.values())
     try:
         spec = load_spec(artifacts, spec_digest)

@@ -7,6 +7,7 @@ from fastapi.responses import Response
 
 from collegium.web.errors import NotFoundError
 from contracts.protocol.governance_actions import VoidRound, Waive
+from contracts.protocol.settlement import Fault
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
@@ -19,7 +20,7 @@ from orchestrator.rounds.absences import load_absences
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.reports import compute_weight_shares, read_report
-from orchestrator.rounds.responses import build_round_response, build_round_responses
+from orchestrator.rounds.responses import build_fault_response, build_round_responses
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 
 router = APIRouter(
@@ -70,10 +71,8 @@ def show_fault(
     with ctx.read_consortium() as consortium:
         unit = consortium.unit
         state = require_round(unit, task, round_number)
-        fault = next(
-            (each for each in build_round_response(unit, state, {}, 0).faults if each.node == node), None
-        )
-        if fault is None:
+        result = next((each for each in state.results if each.node == node), None)
+        if result is None or result.fault is Fault.NONE:
             raise NotFoundError("this network has no fault in that round")
         comments = load_comments(unit, ctx.session, [(task, round_number)])
         faults = consortium.chain.results("fault", (), _MAX_FAULTS, None, node)
@@ -81,7 +80,7 @@ def show_fault(
             "tasks/fault",
             consortium=consortium,
             task=consortium.task(task),
-            fault=fault,
+            fault=build_fault_response(unit, result),
             absences=[each for each in load_absences(unit, state) if each.node == node],
             comments={each.kind: each for each in comments if each.node == node},
             earlier=sum((each.task, each.round) < (task, round_number) for each in faults),
