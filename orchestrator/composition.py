@@ -82,6 +82,7 @@ def build_services(
         tokens,
         options,
         throttle,
+        signatures,
         actions,
         RequestSlots(),
         # Writes by unauthenticated clients are not audited as changes; refusals have their own rows.

@@ -1,5 +1,6 @@
 """REST endpoints for streaming and resumable artifact uploads and downloads."""
 
+from functools import partial
 from http import HTTPStatus
 from typing import Annotated, Any
 
@@ -10,7 +11,6 @@ from collegium.web.problems import problem_response
 from contracts.api.models import ArtifactResponse
 from contracts.digests import Digest
 from orchestrator.artifacts.downloads import Downloads
-from orchestrator.artifacts.ports import UploadProgress
 from orchestrator.artifacts.ranges import content_length, parse_content_range, parse_range
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.uploads import Uploads
@@ -62,22 +62,15 @@ async def put_artifact(
     send `Content-Range: bytes */TOTAL` without a body and continue from the response's `Upload-Offset`.
     """
     uploads: Uploads = request.app.state.uploads
-    upload_range = parse_content_range(request)
+    artifacts, upload_range = services[ArtifactService], parse_content_range(request)
     if upload_range is None:
-        length_bytes = content_length(request)
-        is_new = await uploads.run(
-            request,
-            principal,
-            lambda chunks: services[ArtifactService].put(digest, principal, chunks, length_bytes),
-        )
+        put = partial(artifacts.put, digest, principal, length_bytes=content_length(request))
+        is_new = await uploads.run(request, principal, put)
         if not is_new:
             response.status_code = HTTPStatus.OK
         return ArtifactResponse(digest=digest, complete=True)
-    progress: UploadProgress = await uploads.run(
-        request,
-        principal,
-        lambda chunks: services[ArtifactService].append(digest, principal, upload_range, chunks),
-    )
+    append = partial(artifacts.append, digest, principal, upload_range)
+    progress = await uploads.run(request, principal, append)
     response.headers[OFFSET_HEADER] = str(progress.offset_bytes)
     if not progress.is_complete:
         response.status_code = HTTPStatus.ACCEPTED

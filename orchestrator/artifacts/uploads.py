@@ -4,7 +4,7 @@ These threads wait for slow clients, so they are separate from the pool that han
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 import anyio
@@ -67,16 +67,12 @@ class Uploads:
         self._shared += shares
         try:
             own_thread = anyio.CapacityLimiter(1)
-            return await anyio.to_thread.run_sync(work, self._read_chunks(request), limiter=own_thread)
+            body = _Body(request, self.progress_timeout_s)
+            chunks = iter(lambda: anyio.from_thread.run(body.next_chunk), b"")
+            return await anyio.to_thread.run_sync(work, chunks, limiter=own_thread)
         finally:
             self._per_account[principal.account] -= 1
             self._shared -= shares
-
-    def _read_chunks(self, request: Request) -> Iterator[bytes]:
-        """Yield the body's chunks. Must run in a worker thread."""
-        body = _Body(request, self.progress_timeout_s)
-        while chunk := anyio.from_thread.run(body.next_chunk):
-            yield chunk
 
 
 class _Body:

@@ -20,6 +20,8 @@ from orchestrator.chain.ports import RelayRotation
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.rules import SignatureClaim
+from orchestrator.chain.signatures import SignatureService
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
@@ -95,5 +97,6 @@ def check_signature(
     node: NodeInPath, request: SignatureCheckRequest, services: ServicesDep, _: Caller
 ) -> SignatureCheckResponse:
     """Check whether a signature is valid for a node's signer, which may be a contract wallet."""
-    is_accepted = services[MessageService].has_signed(node, request.digest, request.signature)
-    return SignatureCheckResponse(is_accepted=is_accepted)
+    with services.database.read() as unit:
+        claim = SignatureClaim(require_node(unit, node).signer, request.digest, request.signature)
+    return SignatureCheckResponse(is_accepted=services[SignatureService].is_valid(claim))

@@ -198,23 +198,6 @@ class MessageService:
             )
         return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
 
-    def has_signed(self, node: str, digest: str, signature: str) -> bool:
-        """Return whether the contracts would currently accept a signature as the node's.
-
-        Args:
-            node: Node address.
-            digest: The signed 32-byte digest, as hex.
-            signature: An ECDSA or ERC-1271 signature, as hex.
-
-        Raises:
-            NotFoundError: The node was never admitted.
-            TooManyRequestsError: Too many wallet signatures are being checked.
-            UnavailableError: The node's contract wallet cannot be queried.
-        """
-        with self.database.read() as unit:
-            state = require_node(unit, node)
-        return self.signatures.is_valid(SignatureClaim(state.signer, digest, signature))
-
     def _relay_node_message(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
         key = message_key(call)
         with self.database.write() as unit:
