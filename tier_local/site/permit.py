@@ -50,7 +50,7 @@ from tier_local.site.failures import log_failure
 from tier_local.site.mechanisms import create_mechanism
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.budgets import Workload, require_replies, round_down_count
-from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent
+from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent, select_events
 from tier_local.site.policy.resources import limit_memory
 from tier_local.site.policy.schema import Policy, read_policy
 from tier_local.site.records import Dataset, InventoryPermit, RecordCache, RecordStore, Selection
@@ -420,12 +420,12 @@ class Permit(_TaskPermit):
 
     def _find_counts(self, log: EgressLog, cohort: tuple[str, ...]) -> tuple[int, ...]:
         wanted = self.spec.digest, self._scope.use, cohort
-        sums = (row.entry for row in log.rows if isinstance(row.entry, UnmaskingEvent))
+        sums = select_events(log.rows, UnmaskingEvent)
         return next((each.counts for each in sums if (each.task_digest, each.use, each.cohort) == wanted), ())
 
     def _find_cohort(self, log: EgressLog, held: _HeldResult) -> tuple[str, ...]:
         wanted = self.spec.digest, self._scope.use, held.message.start_digest
-        sums = (row.entry for row in log.rows if isinstance(row.entry, UnmaskingEvent))
+        sums = select_events(log.rows, UnmaskingEvent)
         return next(
             (each.cohort for each in sums if (each.task_digest, each.use, each.parent_digest) == wanted), ()
         )

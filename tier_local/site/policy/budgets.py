@@ -10,7 +10,7 @@ from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
-from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent
+from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent, select_events
 from tier_local.site.policy.schema import Policy
 
 DAY_S = 86_400
@@ -18,22 +18,14 @@ DAY_S = 86_400
 
 def count_steps_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
     """Count the training steps that a hospital's egress log shows as started in the last 24 hours."""
-    return sum(entry.steps for entry in _training_events(rows) if entry.time_unix_s > now_unix_s - DAY_S)
+    return sum(
+        each.steps for each in select_events(rows, TrainingEvent) if each.time_unix_s > now_unix_s - DAY_S
+    )
 
 
 def count_task_steps(rows: Sequence[EgressRow], task_digest: str) -> int:
     """Count the training steps that a hospital's egress log shows as started for a task, in all rounds."""
-    return sum(entry.steps for entry in _training_events(rows) if entry.task_digest == task_digest)
-
-
-def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
-    """Count the replies derived from patient records in the last 24 hours of a hospital's egress log."""
-    return sum(
-        isinstance(row.entry, EgressEvent)
-        and row.entry.depends_on_records
-        and row.entry.time_unix_s > now_unix_s - DAY_S
-        for row in rows
-    )
+    return sum(each.steps for each in select_events(rows, TrainingEvent) if each.task_digest == task_digest)
 
 
 def round_down_count(records: int, min_group_records: int) -> int:
@@ -47,7 +39,8 @@ def round_down_count(records: int, min_group_records: int) -> int:
 def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, replies: int = 1) -> None:
     """Raise `PolicyRefusalError` if this many more replies would exceed the policy's daily limit."""
     limit = policy.max_replies_per_day
-    if limit is not None and count_replies_in_day(rows, now_unix_s) + replies > limit:
+    recent = (each for each in select_events(rows, EgressEvent) if each.time_unix_s > now_unix_s - DAY_S)
+    if limit is not None and sum(each.depends_on_records for each in recent) + replies > limit:
         raise PolicyRefusalError(
             Rule.REPLIES_PER_DAY,
             f"the job would exceed {limit} replies in 24 hours; wait, or raise max_replies_per_day",
@@ -118,7 +111,3 @@ class Workload:
 def _require_limit(rule: Rule, value: float, limit: float | None, problem: str) -> None:
     if limit is not None and value > limit:
         raise PolicyRefusalError(rule, f"{problem}, but the policy permits {limit}")
-
-
-def _training_events(rows: Sequence[EgressRow]) -> list[TrainingEvent]:
-    return [row.entry for row in rows if isinstance(row.entry, TrainingEvent)]

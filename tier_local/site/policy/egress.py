@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from operator import not_
 from pathlib import Path
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal, Self, TypeVar
 
 import rfc8785
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -33,7 +33,7 @@ from contracts.audit.hash_chain import (
     next_number,
     next_previous_hash,
 )
-from contracts.digests import Digest, sha256_digest
+from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 from contracts.job import JobKind
 from contracts.sanitize import describe_validation_error
 from contracts.task.privacy import DifferentialPrivacy
@@ -137,6 +137,7 @@ class UnmaskingEvent(_Entry):
 
 
 Entry = TrainingEvent | EgressEvent | PrivacyEvent | UnmaskingEvent
+_Event = TypeVar("_Event", bound=_Entry)
 
 
 class EgressRow(ChainedRow):
@@ -179,7 +180,7 @@ class EgressLog:
         row = EgressRow(
             number=next_number(previous),
             previous_hash=next_previous_hash(previous),
-            hash="0x" + "00" * 32,
+            hash=ZERO_DIGEST,
             entry=entry,
         )
         row = row.model_copy(update={"hash": row.computed_hash()})
@@ -226,6 +227,12 @@ def read_rows(folder: Path) -> tuple[EgressRow, ...]:
         ValueError: A line is not a valid row; the message gives its number.
     """
     return tuple(_parse_rows((folder / LOG_FILE).read_bytes()))
+
+
+def select_events(rows: Sequence[EgressRow], event_type: type[_Event]) -> list[_Event]:
+    """Return the rows' entries of one type, oldest first."""
+    entries: list[_Entry] = [row.entry for row in rows]
+    return [entry for entry in entries if isinstance(entry, event_type)]
 
 
 def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:

@@ -3,7 +3,8 @@
 It contains only totals over log rows: no payload digests, recipients or rule names.
 """
 
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 
 from contracts.api.status import (
     MAX_SUMMARY_TASKS,
@@ -15,7 +16,7 @@ from contracts.api.status import (
     TaskEgress,
 )
 from contracts.digests import ZERO_DIGEST
-from tier_local.site.policy.egress import EgressEvent, EgressRow
+from tier_local.site.policy.egress import EgressEvent, EgressRow, Payload, select_events
 from tier_local.site.policy.privacy_budget import build_report
 from tier_local.site.policy.schema import Policy
 
@@ -37,25 +38,20 @@ def summarize_egress(rows: Sequence[EgressRow], policy: Policy) -> EgressSummary
     The summary has counts and sizes for each kind of data sent. It lists at most `MAX_SUMMARY_TASKS` tasks,
     preferring those for which an adapter was sent.
     """
-    events_by_task: dict[str, list[EgressEvent]] = {}
-    for row in reversed(rows):
-        if (
-            isinstance(row.entry, EgressEvent)
-            and row.entry.task_digest != ZERO_DIGEST
-            and any(payload.kind in _KINDS for payload in row.entry.payloads)
-        ):
-            events_by_task.setdefault(row.entry.task_digest, []).append(row.entry)
+    sent: defaultdict[str, dict[EgressKind, list[tuple[EgressEvent, Payload]]]] = defaultdict(dict)
+    for event in reversed(select_events(rows, EgressEvent)):
+        for payload in event.payloads:
+            if event.task_digest != ZERO_DIGEST and payload.kind in _KINDS:
+                sent[event.task_digest].setdefault(_KINDS[payload.kind], []).append((event, payload))
     # Prefer tasks with updates, or a server could push them out by sending tasks that get refused.
-    kept = set(
-        sorted(events_by_task, key=lambda task: not _update_events(events_by_task[task]))[:MAX_SUMMARY_TASKS]
-    )
+    kept = sorted(sent, key=lambda task: "update" not in sent[task])[:MAX_SUMMARY_TASKS]
     report, budget = build_report(rows, policy), None
     spent = {
         each.digest: Privacy(epsilon=each.epsilon, delta=each.delta, unit=each.unit) for each in report.tasks
     }
     tasks = tuple(
-        _summarize_task(digest, entries, spent.get(digest))
-        for digest, entries in events_by_task.items()
+        TaskEgress(spec_digest=digest, totals=tuple(_sum_by_kind(by_kind)), privacy=spent.get(digest))
+        for digest, by_kind in sent.items()
         if digest in kept
     )
     if policy.privacy is not None and report.datasets:
@@ -64,27 +60,13 @@ def summarize_egress(rows: Sequence[EgressRow], policy: Policy) -> EgressSummary
     return EgressSummary(tasks=tasks, budget=budget)
 
 
-def _summarize_task(digest: str, newest_first: Sequence[EgressEvent], spent: Privacy | None) -> TaskEgress:
-    totals = []
+def _sum_by_kind(sent: Mapping[EgressKind, Sequence[tuple[EgressEvent, Payload]]]) -> Iterator[EgressTotals]:
     for kind in dict.fromkeys(_KINDS.values()):
-        matches = [
-            (entry, payload)
-            for entry in newest_first
-            for payload in entry.payloads
-            if _KINDS.get(payload.kind) == kind
-        ]
-        if matches:
-            totals.append(
-                EgressTotals(
-                    kind=kind,
-                    count=len(matches),
-                    size_bytes=sum(payload.size_bytes for _, payload in matches),
-                    last_unix_s=matches[0][0].time_unix_s,
-                    with_noise=sum(entry.charge is not None for entry, _ in matches),
-                )
+        if newest_first := sent.get(kind):
+            yield EgressTotals(
+                kind=kind,
+                count=len(newest_first),
+                size_bytes=sum(payload.size_bytes for _, payload in newest_first),
+                last_unix_s=newest_first[0][0].time_unix_s,
+                with_noise=sum(event.charge is not None for event, _ in newest_first),
             )
-    return TaskEgress(spec_digest=digest, totals=tuple(totals), privacy=spent)
-
-
-def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:
-    return [entry for entry in entries if any(_KINDS.get(each.kind) == "update" for each in entry.payloads)]

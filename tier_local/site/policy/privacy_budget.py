@@ -25,7 +25,7 @@ from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import DEFAULT_DATASET
-from tier_local.site.policy.egress import EgressEvent, EgressLog, EgressRow, PrivacyEvent
+from tier_local.site.policy.egress import EgressEvent, EgressLog, EgressRow, PrivacyEvent, select_events
 from tier_local.site.policy.schema import Policy
 
 RESTORED_FILE = "restored-from-backup"
@@ -100,7 +100,7 @@ class TaskAccount:
 
         Equal bytes would not prove that: a crafted parent can leave training only a few possible outcomes.
         """
-        sent = (row.entry for row in self.log.rows if isinstance(row.entry, EgressEvent))
+        sent = select_events(self.log.rows, EgressEvent)
         return next((each.charge for each in sent if each.result_id == result_id), None)
 
     def exhaust(self, now_unix_s: int) -> None:
@@ -171,7 +171,7 @@ class TaskAccount:
 
 def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: bool = False) -> BudgetReport:
     """Summarize the budget from the totals in an egress log's rows, without loading an accountant."""
-    events, tasks = list(_list_charges(rows).values()), []
+    events, tasks = select_events(rows, PrivacyEvent), []
     for digest, latest in {each.task_digest: each for each in events}.items():
         usage = _sum_usage(each for each in events if each.task_digest == digest)
         tasks.append(
@@ -185,7 +185,7 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
             )
         )
     limit = policy.privacy.max_epsilon_per_dataset if policy.privacy else None
-    sent = (row.entry for row in rows if isinstance(row.entry, EgressEvent))
+    sent = select_events(rows, EgressEvent)
     return BudgetReport(
         tasks=tasks,
         datasets=[
@@ -240,13 +240,13 @@ def assume_spent(state_folder: Path, policy: Policy, specs: Iterable[TaskSpec]) 
 
 
 def _list_charges(rows: Sequence[EgressRow]) -> dict[int, PrivacyEvent]:
-    return dict(enumerate((row.entry for row in rows if isinstance(row.entry, PrivacyEvent)), start=1))
+    return dict(enumerate(select_events(rows, PrivacyEvent), start=1))
 
 
 def _list_used_charges(rows: Sequence[EgressRow]) -> set[int | None]:
     charges = _list_charges(rows)
     exhausted = {event.task_digest for event in charges.values() if event.is_assumed}
-    released = {row.entry.charge for row in rows if isinstance(row.entry, EgressEvent)}
+    released = {each.charge for each in select_events(rows, EgressEvent)}
     return released | {number for number, event in charges.items() if event.task_digest in exhausted}
 
 
