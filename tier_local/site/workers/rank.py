@@ -15,6 +15,7 @@ import sys
 import threading
 import traceback
 from datetime import timedelta
+from functools import partialmethod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -163,35 +164,24 @@ class Worker:
         wants_checkpoints: bool,
         **arguments: Any,
     ) -> object:
-        """Run `Learner.train` on the training examples. Only rank 0 returns the common result."""
-        trained = self._learner.train(
-            examples=self._examples["train"],
-            progress=self._report_progress,
+        """Run `Learner.train` on the training examples."""
+        return self._run(
+            "train",
             steps=None if steps is None else StepRange(**steps),
             resume=None if resume is None else TrainingState(**resume),
             save=self._save_checkpoint if wants_checkpoints and self._rank == 0 else None,
             **arguments,
         )
-        return trained if self._rank == 0 else None
 
-    def compute_gradient(self, adapter: Tensors, batch: list[int]) -> object:
-        """Run `Learner.compute_gradient` on one batch. Only rank 0 returns the common result."""
-        gradient = self._learner.compute_gradient(
-            adapter, self._examples["compute_gradient"], batch, self._report_progress
-        )
-        return gradient if self._rank == 0 else None
+    def _run(self, method: str, **arguments: Any) -> object:
+        """Run a method of `Learner` on its examples. Only rank 0 returns the common result."""
+        run = getattr(self._learner, method)
+        result = run(examples=self._examples[method], progress=self._report_progress, **arguments)
+        return result if self._rank == 0 else None
 
-    def evaluate(self, **arguments: Any) -> object:
-        """Run `Learner.evaluate` on the held-out examples, and return the loss sums."""
-        return self._learner.evaluate(
-            examples=self._examples["evaluate"], progress=self._report_progress, **arguments
-        )
-
-    def evaluate_per_example(self, **arguments: Any) -> object:
-        """Run `Learner.evaluate_per_example`, and return each example's loss."""
-        return self._learner.evaluate_per_example(
-            examples=self._examples["evaluate_per_example"], progress=self._report_progress, **arguments
-        )
+    compute_gradient = partialmethod(_run, "compute_gradient")
+    evaluate = partialmethod(_run, "evaluate")
+    evaluate_per_example = partialmethod(_run, "evaluate_per_example")
 
     def _save_checkpoint(self, state: TrainingState) -> None:
         wire.send(self._site, ["checkpoint", state])
