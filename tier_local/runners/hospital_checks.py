@@ -219,6 +219,7 @@ def _run_dry_run(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: f
     ):
         scratch = Path(name)
         site.write(scratch / "site.json")
+        (results_file := scratch / "checks.jsonl").touch()
         if spec is not None:
             (scratch / "task.json").write_bytes(spec.canonical_bytes())
         profile = build_site_profile(site)
@@ -235,13 +236,7 @@ def _run_dry_run(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: f
             timeout=timeout_s,
             check=False,
         )
-        results_file = scratch / "checks.jsonl"
-        found = list(
-            map(
-                Check.model_validate_json,
-                results_file.read_bytes().splitlines() if results_file.exists() else (),
-            )
-        )
+        found = list(map(Check.model_validate_json, results_file.read_bytes().splitlines()))
     if done.returncode != 0:
         last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         check = "device" if spec is None else "trial round"

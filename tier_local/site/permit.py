@@ -419,16 +419,15 @@ class Permit(_TaskPermit):
             )
 
     def _find_counts(self, log: EgressLog, cohort: tuple[str, ...]) -> tuple[int, ...]:
-        wanted = self.spec.digest, self._scope.use, cohort
-        sums = select_events(log.rows, UnmaskingEvent)
-        return next((each.counts for each in sums if (each.task_digest, each.use, each.cohort) == wanted), ())
+        return next((each.counts for each in self._list_sums(log) if each.cohort == cohort), ())
 
     def _find_cohort(self, log: EgressLog, held: _HeldResult) -> tuple[str, ...]:
-        wanted = self.spec.digest, self._scope.use, held.message.start_digest
-        sums = select_events(log.rows, UnmaskingEvent)
-        return next(
-            (each.cohort for each in sums if (each.task_digest, each.use, each.parent_digest) == wanted), ()
-        )
+        start = held.message.start_digest
+        return next((each.cohort for each in self._list_sums(log) if each.parent_digest == start), ())
+
+    def _list_sums(self, log: EgressLog) -> list[UnmaskingEvent]:
+        sums, wanted = select_events(log.rows, UnmaskingEvent), (self.spec.digest, self._scope.use)
+        return [each for each in sums if (each.task_digest, each.use) == wanted]
 
 
 class LocalPermit(_TaskPermit):

@@ -10,6 +10,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from contracts.sanitize import describe_validation_error
 from tier_local.devices import AttnImplementation, DeviceSetting
 from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.files import read_input
 from tier_local.network import SiteName
 from tier_local.privacy.keys import Identity
 from tier_local.rules import Rule
@@ -82,9 +83,7 @@ class SiteFile(BaseModel):
         """
         path = folder / f"{site}.json"
         try:
-            return cls.model_validate_json(path.read_bytes())
-        except OSError as error:
-            raise InvalidInputError(f"cannot read the site file {path}: {error.strerror}") from error
+            return cls.model_validate_json(read_input(path, "the site file"))
         except ValidationError as error:
             raise InvalidInputError(
                 f"site file {path}: {describe_validation_error(error, 'the file')}"

@@ -290,9 +290,7 @@ class _IncrementalVerifier:
         return rows if _read_head(self._folder) == _Head(number=rows[-1].number, hash=rows[-1].hash) else None
 
 
-@lru_cache(maxsize=16)
-def _get_verifier(folder: Path) -> _IncrementalVerifier:
-    return _IncrementalVerifier(folder)
+_get_verifier = lru_cache(maxsize=16)(_IncrementalVerifier)
 
 
 def _drop_partial_line(folder: Path, descriptor: int, data: bytes) -> None:

@@ -41,14 +41,9 @@ def pin_approved_policies(network: Network, digest: str | None) -> Network:
         raise PolicyRefusalError(
             Rule.POLICY_CHANGED, f"the network policy's digest is {policy.digest}, but {digest} was approved"
         )
-    return network.model_copy(
-        update={"sites": tuple(_pin_policy_digest(site, policy) for site in network.sites)}
-    )
-
-
-def _pin_policy_digest(site: Site, policy: NetworkPolicy) -> Site:
-    digest = policy.sites[site.name]
-    return site.model_copy(update={"policy_digest": None if digest == ZERO_DIGEST else digest})
+    pinned = {name: each for name, each in policy.sites.items() if each != ZERO_DIGEST}
+    sites = (site.model_copy(update={"policy_digest": pinned.get(site.name)}) for site in network.sites)
+    return network.model_copy(update={"sites": tuple(sites)})
 
 
 def _site_policy_digest(site: Site) -> str:
