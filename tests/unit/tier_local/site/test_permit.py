@@ -498,6 +498,7 @@ USER_FILE_READERS = {
     "hospital/privacy_cli",
     "deploy/consortium/baselines",
     "deploy/consortium/consortium",
+    "deploy/demo/custom_data",
     "deploy/demo/evaluation",
     "deploy/demo/run",
 }
