@@ -235,7 +235,7 @@ class CommandGroup(typer.Typer):
     """A Typer app whose commands can return a `CommandResult`. Those run inside `translate_errors`."""
 
     def __init__(self, translate_errors: ErrorTranslator = nullcontext, **options: Any) -> None:
-        super().__init__(**options)
+        super().__init__(no_args_is_help=True, add_completion=False, **options)
         self._translate_errors = translate_errors
 
     def result_command(self, name: str) -> Callable[[Callable[..., CommandResult]], object]:

@@ -22,9 +22,7 @@ ConfigOption = Annotated[
 
 def build_token_app(machine: "Machine") -> typer.Typer:
     """Build the ``token`` commands of a node or a hospital."""
-    app = CommandGroup(
-        translate_errors, help=f"Manage the tokens of the {machine}'s REST API.", no_args_is_help=True
-    )
+    app = CommandGroup(translate_errors, help=f"Manage the tokens of the {machine}'s REST API.")
 
     @app.result_command("create")
     def create(

@@ -27,10 +27,7 @@ from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
 
 app = CommandGroup(
-    translate_errors,
-    no_args_is_help=True,
-    add_completion=False,
-    help="Set up and operate the hub on this machine (docs/how-to/deploy-hub.md).",
+    translate_errors, help="Set up and operate the hub on this machine (docs/how-to/deploy-hub.md)."
 )
 
 _GAS_TIMEOUT_S = 3600

@@ -23,10 +23,8 @@ from tier_global.cli.common import OwnerKeyOption
 if TYPE_CHECKING:
     from deploy.node.operations import Node
 
-app = CommandGroup(translate_errors, help=main.app.info.help, add_completion=False, no_args_is_help=True)
-hospital_app = CommandGroup(
-    translate_errors, help="List, add and remove the network's hospitals.", no_args_is_help=True
-)
+app = CommandGroup(translate_errors, help=main.app.info.help)
+hospital_app = CommandGroup(translate_errors, help="List, add and remove the network's hospitals.")
 NameArgument = Annotated[str, typer.Argument(help="Name of the hospital.")]
 
 

@@ -9,9 +9,7 @@ from collegium.cli.output import CommandGroup, CommandResult
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
 
-app = CommandGroup(
-    name="artifacts", no_args_is_help=True, help="Upload and download adapters, reports and specs by digest."
-)
+app = CommandGroup(name="artifacts", help="Upload and download adapters, reports and specs by digest.")
 
 
 @app.result_command("put")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from contracts.audit.integrity import AnchoredEpoch
     from contracts.audit.log import AuditRow
 
-app = CommandGroup(no_args_is_help=True, help="Export the hub's audit log and verify its integrity.")
+app = CommandGroup(help="Export the hub's audit log and verify its integrity.")
 
 DatabaseOption = Annotated[
     bool, typer.Option("--from-database", help="Read the hub's database instead of calling its API.")

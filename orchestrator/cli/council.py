@@ -31,9 +31,7 @@ from orchestrator.cli.waiting import Wait, action_line, action_result
 if TYPE_CHECKING:
     from contracts.protocol.governance_actions import GovernanceActionFile
 
-app = CommandGroup(
-    no_args_is_help=True, help="Governance actions. Each needs the signatures of k of the n council members."
-)
+app = CommandGroup(help="Governance actions. Each needs the signatures of k of the n council members.")
 
 FileArgument = Annotated[Path, typer.Argument(help="A governance action file.")]
 DigestArgument = Annotated[str, typer.Argument(help="The action's digest.")]

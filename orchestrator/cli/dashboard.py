@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from contracts.api.identity import TicketResponse
 
 
-app = CommandGroup(add_completion=False)
+app = CommandGroup()
 
 
 @app.result_command("dashboard-link")

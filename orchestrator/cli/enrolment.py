@@ -16,9 +16,7 @@ from orchestrator.cli.waiting import Wait, action_result
 if TYPE_CHECKING:
     from contracts.api.enrolment import EnrolmentResponse
 
-app = CommandGroup(
-    name="enrolment", no_args_is_help=True, help="Invite networks and review their enrolments."
-)
+app = CommandGroup(name="enrolment", help="Invite networks and review their enrolments.")
 
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment ID.")]

@@ -13,7 +13,7 @@ from orchestrator.cli.inputs import read_json_object
 if TYPE_CHECKING:
     from contracts.api.drafts import TaskTemplateResponse
 
-app = CommandGroup(no_args_is_help=True, help="List trained adapters and manage task templates.")
+app = CommandGroup(help="List trained adapters and manage task templates.")
 
 
 @app.result_command("list")

@@ -9,7 +9,7 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.waiting import Wait, action_result
 
-app = CommandGroup(no_args_is_help=True, help="List and admit the networks' nodes.")
+app = CommandGroup(help="List and admit the networks' nodes.")
 
 
 @app.result_command("admit")

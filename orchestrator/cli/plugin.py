@@ -9,7 +9,7 @@ from collegium.cli.output import CommandGroup, CommandResult, bad_input
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
 
-app = CommandGroup(add_completion=False)
+app = CommandGroup()
 
 
 @app.result_command("publish")

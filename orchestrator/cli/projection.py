@@ -17,9 +17,7 @@ if TYPE_CHECKING:
     from orchestrator.settings import Settings
     from orchestrator.worker.projection_repair import ProjectionRepair
 
-app = CommandGroup(
-    name="projection", no_args_is_help=True, help="Check or rebuild the database's copy of the chain state."
-)
+app = CommandGroup(name="projection", help="Check or rebuild the database's copy of the chain state.")
 
 _LEASE_HOLDER = "collegium hub projection rebuild"
 _MAX_SWAP_S = 120

@@ -15,9 +15,7 @@ if TYPE_CHECKING:
     from contracts.api.ledger import FaultResponse, PointsResponse
     from contracts.api.rounds import RoundResponse
 
-app = CommandGroup(
-    name="rounds", no_args_is_help=True, help="Watch rounds, and list their points and faults."
-)
+app = CommandGroup(name="rounds", help="Watch rounds, and list their points and faults.")
 
 TaskFilter = Annotated[int | None, typer.Option(min=1, help="Filter by task ID.")]
 _ENDED_STATUSES = ("finished", "cancelled")

@@ -10,7 +10,7 @@ from orchestrator.cli.client import Hub
 if TYPE_CHECKING:
     from contracts.api.identity import SessionResponse
 
-app = CommandGroup(name="sessions", no_args_is_help=True, help="List and end dashboard sessions.")
+app = CommandGroup(name="sessions", help="List and end dashboard sessions.")
 
 
 @app.result_command("list")

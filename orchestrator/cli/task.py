@@ -11,9 +11,7 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, translate_file_errors
 from orchestrator.cli.waiting import Wait, action_result
 
-app = CommandGroup(
-    no_args_is_help=True, help="Manage tasks. A task fine-tunes one model over several rounds."
-)
+app = CommandGroup(help="Manage tasks. A task fine-tunes one model over several rounds.")
 
 
 @app.result_command("list")

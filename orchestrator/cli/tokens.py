@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from contracts.api.events import WebhookSecretResponse
     from contracts.api.identity import TokenResponse, TokenSecretResponse
 
-app = CommandGroup(name="tokens", no_args_is_help=True, help="Create, list, rotate and revoke API tokens.")
+app = CommandGroup(name="tokens", help="Create, list, rotate and revoke API tokens.")
 
 
 OutOption = Annotated[Path, typer.Option("--out", help="File to write the secret to.")]

@@ -8,11 +8,7 @@ from collegium.cli.output import CommandGroup, CommandResult, print_status
 from orchestrator.cli import inputs
 from orchestrator.cli.inputs import PayerContext, TaskOption
 
-app = CommandGroup(
-    name="treasury",
-    no_args_is_help=True,
-    help="Fund tasks and settle payouts directly on chain, without the hub.",
-)
+app = CommandGroup(name="treasury", help="Fund tasks and settle payouts directly on chain, without the hub.")
 
 
 @app.result_command("fund")

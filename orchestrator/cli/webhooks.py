@@ -13,9 +13,7 @@ from orchestrator.cli.tokens import write_secret
 if TYPE_CHECKING:
     from contracts.api.events import DeliveryResponse
 
-app = CommandGroup(
-    name="webhooks", no_args_is_help=True, help="Manage webhooks and inspect their deliveries."
-)
+app = CommandGroup(name="webhooks", help="Manage webhooks and inspect their deliveries.")
 
 NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook ID.")]
 

@@ -21,11 +21,7 @@ if TYPE_CHECKING:
     from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
     from tier_global.rounds.chain_view import JsonRpcChainView
 
-app = CommandGroup(
-    translate_errors,
-    help="Show this node's group; as its owner, manage members and pay.",
-    no_args_is_help=True,
-)
+app = CommandGroup(translate_errors, help="Show this node's group; as its owner, manage members and pay.")
 
 _DAY_S = 86_400
 _REMEDIES = {

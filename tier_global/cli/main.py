@@ -16,8 +16,6 @@ from tier_global.cli.common import NodePart
 app = CommandGroup(
     translate_errors,
     help="Set up and run a network's node, and approve tasks. Admins list and admit nodes.",
-    add_completion=False,
-    no_args_is_help=True,
     # Local variables in a traceback could include a private key.
     pretty_exceptions_show_locals=False,
 )

@@ -25,36 +25,20 @@ from collegium.cli.output import (
 )
 from collegium.machine.errors import exit_on_error, translate_errors
 from collegium.machine.maintenance_cli import build_maintenance_app
-from collegium.machine.token_cli import audit_command, build_token_app
+from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
     from tier_local.hospital.operations import Hospital, Withdrawal
     from tier_local.provisioning.hospital import HospitalSettings
 
-app = CommandGroup(
-    translate_errors,
-    help="Set up, check and run a hospital's site.",
-    add_completion=False,
-    no_args_is_help=True,
-)
+app = CommandGroup(translate_errors, help="Set up, check and run a hospital's site.")
 app.add_typer(build_token_app("hospital"), name="token")
 app.add_typer(build_maintenance_app("hospital", "tier_local.hospital.maintenance"))
-plugin_app = CommandGroup(
-    translate_errors, help="Approve, list and revoke the code that tasks bring.", no_args_is_help=True
-)
+plugin_app = CommandGroup(translate_errors, help="Approve, list and revoke the code that tasks bring.")
 app.add_typer(plugin_app, name="plugin")
 
 _MAX_OPT_OUT_BYTES = 256 << 20
-ConfigOption = Annotated[
-    Path | None,
-    typer.Option(
-        "--config",
-        envvar="COLLEGIUM_CONFIG",
-        readable=False,
-        help="Path of hospital.toml, if not the default.",
-    ),
-]
 SpecOption = Annotated[
     Path | None, typer.Option("--spec", help="A task.json. Default: the task that the network offered last.")
 ]

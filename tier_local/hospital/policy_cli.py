@@ -20,16 +20,11 @@ if TYPE_CHECKING:
     from tier_local.site.policy.egress import EgressRow
     from tier_local.site.policy.schema import Policy
 
-policy_app = CommandGroup(
-    translate_errors, name="policy", help="Validate and explain a hospital's policy.", no_args_is_help=True
-)
+policy_app = CommandGroup(translate_errors, name="policy", help="Validate and explain a hospital's policy.")
 # Without a callback, Typer would replace the group by its only command.
 policy_app.callback()(lambda: None)
 egress_app = CommandGroup(
-    translate_errors,
-    name="egress",
-    help="Inspect the log of data that left the hospital.",
-    no_args_is_help=True,
+    translate_errors, name="egress", help="Inspect the log of data that left the hospital."
 )
 
 PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The policy file.")]

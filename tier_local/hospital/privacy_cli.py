@@ -10,18 +10,15 @@ import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, print_status
 from collegium.machine.errors import translate_errors
-from collegium.machine.token_cli import audit_command
+from collegium.machine.token_cli import ConfigOption, audit_command
 from tier_local.files import DEFAULT_CACHE, USER_CACHE
-from tier_local.hospital.cli import ConfigOption, SpecOption, open_hospital, read_spec_option
+from tier_local.hospital.cli import SpecOption, open_hospital, read_spec_option
 
 if TYPE_CHECKING:
     from tier_local.site.policy.privacy_budget import BudgetReport
 
 app = CommandGroup(
-    translate_errors,
-    name="privacy",
-    help="Audit what a task leaks, and show the privacy budget.",
-    no_args_is_help=True,
+    translate_errors, name="privacy", help="Audit what a task leaks, and show the privacy budget."
 )
 
 
