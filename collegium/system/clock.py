@@ -1,37 +1,23 @@
-"""A clock interface, so that code that waits can be tested with simulated time."""
+"""The clock as an object, so that code that waits can be tested with simulated time."""
 
 import time
-from typing import Protocol
 
 _MAX_BACKWARD_STEP_S = 60
 
 
-class Clock(Protocol):
+class Clock:
     """A source of time that can also sleep."""
 
     def now_unix_s(self) -> float:
         """Return the wall-clock time in Unix seconds, as used for deadlines. It can jump."""
-
-    def monotonic_s(self) -> float:
-        """Return monotonic seconds, for measuring durations."""
-
-    def sleep(self, seconds: float) -> None:
-        """Block for the given time."""
-
-
-class SystemClock:
-    """The real clock."""
-
-    def now_unix_s(self) -> float:
-        """Return ``time.time()``."""
         return time.time()
 
     def monotonic_s(self) -> float:
-        """Return ``time.monotonic()``."""
+        """Return monotonic seconds, for measuring durations."""
         return time.monotonic()
 
     def sleep(self, seconds: float) -> None:
-        """Call ``time.sleep``."""
+        """Block for the given time."""
         time.sleep(seconds)
 
 

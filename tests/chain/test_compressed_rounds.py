@@ -13,7 +13,7 @@ import pytest
 from typer.testing import CliRunner
 
 from collegium.client.errors import HubRejectedError
-from collegium.system.clock import SystemClock
+from collegium.system.clock import Clock
 from collegium.verify import verify_task
 from collegium.verify.cli import app as verify_app
 from collegium.verify.verdict import Suspect
@@ -121,7 +121,7 @@ class Consortium:
         signer = KeySigner(address, SigningKey(world.nodes[address].key), world.deployment.rounds_domain)
         chain, store = JsonRpcChainView(world.anvil.rpc_url, world.deployment), partial(HttpStore, self.url)
         with NodeDatabase(folder / "node.sqlite") as database:
-            node = Node(signer, chain, self.inner, store, database, folder, SystemClock())
+            node = Node(signer, chain, self.inner, store, database, folder, Clock())
             return node.handle(kind(task=TASK, round=number, **grant))
 
     def ask(self, address: str, kind: Any, number: int) -> Any:
@@ -159,7 +159,7 @@ class Consortium:
         for reply in self.ask_all(AttestRequest, number, Phase.ATTESTING):
             assert reply.attestation.score_micronats > 0
             self.api.submit(reply.attestation, reply.signature)
-        publisher = AggregatePublisher(self.api, self.folder / f"coordinator-{number}", SystemClock())
+        publisher = AggregatePublisher(self.api, self.folder / f"coordinator-{number}", Clock())
         assert publisher.store(self.api.round(TASK, number))
         self.await_phase(number, Phase.FINAL)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.system.clock import SystemClock
+from collegium.system.clock import Clock
 from collegium.verify import verify_task
 from contracts.protocol.governance_actions import VoidRound
 from contracts.protocol.phase import Phase
@@ -65,7 +65,7 @@ def test_everyone_stops_at_a_forged_model_and_resumes_once_it_is_voided(consorti
         assert consortium.send(node, TrainRequest, 3).code == "aggregate_mismatch"
         assert list_alerts(consortium, node) == [2]
     with pytest.raises(AggregateMismatchError):
-        AggregatePublisher(api, consortium.folder / "coordinator", SystemClock()).store(api.round(TASK, 3))
+        AggregatePublisher(api, consortium.folder / "coordinator", Clock()).store(api.round(TASK, 3))
     assert api.aggregate_checks(TASK).forged_round == 2
 
     world.execute_action(VoidRound(task=TASK, round=2))

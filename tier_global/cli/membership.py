@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.chain.errors import ContractRevertError
-from collegium.system.clock import SystemClock
+from collegium.system.clock import Clock
 from collegium.system.retry import call_with_retry
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import ContractName
@@ -237,7 +237,7 @@ class Member:
 
     def _load_registered_key(self) -> SigningKey:
         key = load_signing_key(self.config)
-        NodeChecks(self.address, self.chain, SystemClock()).require_signing_key(key.address)
+        NodeChecks(self.address, self.chain, Clock()).require_signing_key(key.address)
         return key
 
     def _submit(self, message: NodeMessage, key: SigningKey) -> None:

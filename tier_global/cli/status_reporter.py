@@ -11,7 +11,7 @@ import collegium
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
-from collegium.system.clock import Clock, SystemClock
+from collegium.system.clock import Clock
 from collegium.system.retry import backoff_delay_s
 from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
 from contracts.errors import ProtocolError
@@ -156,7 +156,7 @@ def report_forever(config: NodeConfig) -> NoReturn:
             config.model_copy(update={"key_file": NodeConfig.load(config.file).key_file})
         )
 
-    clock = SystemClock()
+    clock = Clock()
     with open_status_query(config) as query_status:
         reporter = StatusReporter(config.address, query_status, config.state_folder, sign_in, clock)
         while True:

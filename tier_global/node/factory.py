@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx
 
 from collegium.http.client import Transport
-from collegium.system.clock import SystemClock
+from collegium.system.clock import Clock
 from collegium.system.text_file import read_text
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
@@ -41,7 +41,7 @@ def open_node(config: NodeConfig) -> Iterator[Node]:
         SetupError: A file named in the settings is missing or invalid.
     """
     deployment = read_deployment(config)
-    clock = SystemClock()
+    clock = Clock()
     with open_node_database(config) as database:
         yield Node(
             build_signer(config, deployment, RETRY_TIMEOUT_S),
@@ -90,7 +90,7 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
             KeySigner(config.address, key, deployment.rounds_domain),
             deployment.rounds_domain,
             JsonRpcChainView(config.rpc_url, deployment, RETRY_TIMEOUT_S),
-            SystemClock(),
+            Clock(),
             database,
         )
 

@@ -1,7 +1,7 @@
 """The node's interface to its inner tier: the hospitals that train and evaluate.
 
-``Node`` uses an ``InnerTier``. ``InnerProcess`` provides one by calling an ``InnerBackend`` in a child
-process. The backend is loaded by name, because the tiers do not import each other (ADR 0082).
+``Node`` uses an ``InnerProcess``, which calls an ``InnerBackend`` in a child process.
+The backend is loaded by name, because the tiers do not import each other (ADR 0082).
 """
 
 import tempfile
@@ -64,19 +64,6 @@ class EvaluationResult:
     traffic: Traffic = field(default_factory=Traffic)
 
 
-class InnerTier(Protocol):
-    """Training and evaluation inside a network. Both methods may raise InnerJobError.
-
-    They take the job, its input files and a folder for its output.
-    """
-
-    def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
-        """Train an adapter at the network's hospitals from the job's parent; return it with its report."""
-
-    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
-        """Evaluate the parent and the candidate adapters on the hospitals' data."""
-
-
 @runtime_checkable
 class InnerBackend(Protocol):
     """An implementation of the inner tier. The node constructs it with the path of ``node.toml``.
@@ -111,7 +98,7 @@ class InnerBackend(Protocol):
 
 
 class InnerProcess:
-    """``InnerTier`` that calls a backend in a child process, which is killed if it misses its deadline.
+    """Calls a backend in a child process, which is killed if it misses its deadline.
 
     Args:
         backend: Does the work.

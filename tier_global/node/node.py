@@ -34,7 +34,7 @@ from contracts.traffic import Activity, Tier, Traffic
 from contracts.versions import are_compatible, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.inner import InnerTier
+from tier_global.node.inner import InnerProcess
 from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import JsonRpcChainView
@@ -101,7 +101,7 @@ class Node:
         self,
         signer: Signer,
         chain: JsonRpcChainView,
-        inner: InnerTier,
+        inner: InnerProcess,
         store_factory: Callable[[str], Store],
         database: NodeDatabase,
         state_folder: Path,

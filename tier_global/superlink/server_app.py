@@ -10,7 +10,7 @@ from pathlib import Path
 from flwr.app import Context
 from flwr.serverapp import Grid, ServerApp
 
-from collegium.system.clock import SystemClock
+from collegium.system.clock import Clock
 from collegium.system.files import locked_folder
 from contracts.protocol.deployment import Deployment
 from tier_global.coordinator.coordinator import Coordinator
@@ -50,9 +50,9 @@ def coordinate(grid: Grid, context: Context) -> None:
             task,
             round_number,
             hub=HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip()),
-            mailbox=FlowerMailbox(grid, ReplyFetcher.from_grid(grid), SystemClock()),
+            mailbox=FlowerMailbox(grid, ReplyFetcher.from_grid(grid), Clock()),
             domain=Deployment.parse(_file(DEPLOYMENT_VARIABLE)).rounds_domain,
-            clock=SystemClock(),
+            clock=Clock(),
             journal=Journal(Path(journal) if journal else None),
             node_id_cache=NodeIdCache(flower_home() / "collegium-connections.json"),
             folder=folder,
