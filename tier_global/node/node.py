@@ -175,6 +175,13 @@ class Node:
                 self._database.record_failure(request.task, request.round, stage, code, detail)
         return RefusalReply(task=request.task, round=request.round, code=code, reason=reason[:500])
 
+    def _await_turn(self, request: WorkRequest, stage: Stage) -> RoundView:
+        """Wait for the stage's phase, and refuse unless the chain would accept this node's message in it."""
+        view = self._checks.await_phase(request, stage)
+        self._checks.require_signing_key(self._signer.address())
+        self._checks.require_drawn(view)
+        return view
+
     def _folder(self, request: WorkRequest) -> RoundFolder:
         return RoundFolder(
             self._state_folder,
@@ -251,8 +258,9 @@ class Node:
             deadline_unix_s=work.deadline_unix_s,
             # Stable across retries, so that a job is never run twice.
             purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
-            round_number=self._checks.scheduled_round(task),
-            policy_digest=self._checks.approved_policy_digest(task),
+            # The position in the learning rate schedule, which aborted rounds do not advance.
+            round_number=self._chain.task(task).rounds_played + 1,
+            policy_digest=self._chain.approved_policy_digest(task, self._address),
         )
         return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}
 
@@ -269,9 +277,7 @@ class Node:
     # Training
 
     def _train(self, request: TrainRequest) -> TrainReply:
-        view = self._checks.await_phase(request, Stage.TRAIN)
-        self._checks.require_signing_key(self._signer.address())
-        self._checks.require_drawn(view.proposers, "proposer")
+        view = self._await_turn(request, Stage.TRAIN)
         stored, files = self._run_once(request, view, StoredProposal, self._run_training)
         proposal = stored.opening.proposal(view.parent_digest)
         signature = self._signer.sign(proposal)
@@ -318,9 +324,7 @@ class Node:
     # Voting
 
     def _commit(self, request: CommitRequest) -> CommitReply:
-        view = self._checks.await_phase(request, Stage.COMMIT)
-        self._checks.require_signing_key(self._signer.address())
-        self._checks.require_drawn(view.voters, "voter")
+        view = self._await_turn(request, Stage.COMMIT)
         stored, files = self._run_once(request, view, StoredVote, self._run_scoring)
         return CommitReply(
             **self._work_reply_fields(request, files),
@@ -381,9 +385,7 @@ class Node:
     # Attesting
 
     def _attest(self, request: AttestRequest) -> AttestReply:
-        view = self._checks.await_phase(request, Stage.ATTEST)
-        self._checks.require_signing_key(self._signer.address())
-        self._checks.require_drawn(view.voters, "voter")
+        view = self._await_turn(request, Stage.ATTEST)
         stored, files = self._run_once(request, view, StoredAttestation, self._build_attestation)
         return AttestReply(
             **self._work_reply_fields(request, files),

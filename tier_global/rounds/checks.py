@@ -1,7 +1,6 @@
 """A node's checks before it acts on a request: phase, role, approval, signing key and deadline."""
 
 import logging
-from collections.abc import Sequence
 
 from collegium.system.clock import Clock
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
@@ -79,11 +78,9 @@ class NodeChecks:
                 "wrong_key", f"the chain lists {signer} as this node's signing key, not {key_address}"
             )
 
-    def require_drawn(self, drawn: Sequence[str], role: str) -> None:
-        """Raise NodeRefusalError unless this node is among ``drawn``, a round's proposers or voters.
-
-        ``role`` names which of the two, for the error message.
-        """
+    def require_drawn(self, view: RoundView) -> None:
+        """Raise NodeRefusalError unless this node was drawn for the role that acts in the current phase."""
+        drawn, role = (view.proposers, "proposer") if view.phase <= Phase.OPENING else (view.voters, "voter")
         if self._address not in drawn:
             raise NodeRefusalError("not_drawn", f"{self._address} is not a {role} of this round")
 
@@ -96,17 +93,6 @@ class NodeChecks:
         if self._address not in view.approved:
             raise NodeRefusalError("not_approved", f"{self._address} has not approved task {task}")
         return view.terms.spec_digest
-
-    def approved_policy_digest(self, task: int) -> str:
-        """Return the digest of the hospitals' policies that this node signed when it approved the task."""
-        return self._chain.approved_policy_digest(task, self._address)
-
-    def scheduled_round(self, task: int) -> int:
-        """Return the number of a task's current round, from 1, not counting aborted rounds.
-
-        This sets the position in the learning rate schedule.
-        """
-        return self._chain.task(task).rounds_played + 1
 
     def work_deadline_unix_s(self, view: RoundView) -> float:
         """Return the local time by which training or evaluation must end in the round's current phase.

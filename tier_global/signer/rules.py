@@ -162,10 +162,7 @@ class ValidatingSigner:
         self._checks.require_in_time(view)
         if message.context != view.context:
             raise NodeRefusalError("wrong_context", "the message's context differs from the round's")
-        if isinstance(message, Proposal):
-            self._checks.require_drawn(view.proposers, "proposer")
-        else:
-            self._checks.require_drawn(view.voters, "voter")
+        self._checks.require_drawn(view)
         if self.node not in self._chain.task(message.task).approved:
             raise NodeRefusalError("not_approved", f"{self.node} has not approved task {message.task}")
         self._checks.require_signing_key(self.address())
