@@ -189,16 +189,6 @@ def kill_group(leader: subprocess.Popen[bytes]) -> None:
     leader.wait()
 
 
-def is_alive(pid: int) -> bool:
-    """Return whether a process exists and is not a zombie."""
-    try:
-        status = (_PROC / str(pid) / "stat").read_bytes()
-    except OSError:
-        return False
-    # The format is "pid (name) state ...", and the name may contain any character.
-    return status[status.rindex(b")") + 2 :][:1] not in (b"Z", b"X")
-
-
 def kill_tree(identity: str, grace_seconds: float, exclude: Sequence[int]) -> None:
     """Send SIGTERM to all processes of a ``ProcessTree``, then SIGKILL until none is left.
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from collegium.system import processes
-from collegium.system.processes import MARK_VARIABLE, ProcessTree, is_alive
+from collegium.system.processes import MARK_VARIABLE, ProcessTree
+from tests.support.processes import is_alive
 
 DEADLINE_SECONDS = 20.0
 

@@ -10,6 +10,7 @@ import pytest
 
 from collegium.system.supervisor import RestartPolicy
 from tests.support.flower_rig import until
+from tests.support.processes import is_alive
 
 SUPERVISE = """
 import sys
@@ -30,13 +31,6 @@ sys.exit(supervise(programs, RestartPolicy(0.1, 1, 60, fatal_exit_codes=[2])))
 """
 WITH_A_CHILD = 'sleep 600 & echo $$ $! >> "$0"; wait'
 WAIT_S = 60.0
-
-
-def is_alive(pid: int) -> bool:
-    try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 @pytest.mark.parametrize(("end", "code"), [(signal.SIGTERM, 0), (signal.SIGKILL, -signal.SIGKILL)])

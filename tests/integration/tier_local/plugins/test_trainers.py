@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from collegium.system.processes import is_alive
 from collegium.system.sandbox import Sandbox
 from deploy.consortium.deployed.services import BIN
 from deploy.demo import random_llama
@@ -20,6 +19,7 @@ from tests.support.local_world import draft
 from tests.support.one_hospital import CHAT
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_script_wheel, make_wheel
+from tests.support.processes import is_alive
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.errors import JobFailedError

@@ -13,12 +13,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from collegium.system.processes import is_alive
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
+from tests.support.processes import is_alive
 from tests.support.waiting import until
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.inner import EvaluationResult, InnerProcess
