@@ -12,6 +12,7 @@ from contracts.aggregation import inner_products
 from contracts.aggregation.blocks import map_slices, require_ieee_arithmetic
 from contracts.aggregation.closest_majority import closest_majority
 from contracts.aggregation.geometric_median import geometric_median
+from contracts.aggregation.inner_products import ordered_sum
 from contracts.aggregation.krum import multi_krum
 from contracts.aggregation.norm_clipped_mean import norm_clipped_mean
 from contracts.aggregation.refit import refit
@@ -115,11 +116,11 @@ def aggregate_slices(
     if rule.imputes:
         return map_slices(lambda some: imputed_mean(some[0], some[1:], weights_N), [parent, *adapters_N])
     coefficients_N = _coefficients(rule, adapters_N, weights_N, parent)
-    total = _total(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
+    total = ordered_sum(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
     if isinstance(rule, ClosestMajority):
         total = len(distinct) // 2 + 1
     # With norm clipping, the parent receives the weight that was clipped away.
-    shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
+    shares = [(parent, total - ordered_sum(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     return _combine(rule, shares, total, parent)
 
 
@@ -133,7 +134,7 @@ def interpolate_slices(
     """
     for adapter, _ in steps:
         _require_same_layout(adapter, parent)
-    return _combine(rule, [(parent, 1 - _total([step for _, step in steps])), *steps], 1.0, parent)
+    return _combine(rule, [(parent, 1 - ordered_sum([step for _, step in steps])), *steps], 1.0, parent)
 
 
 def _combine(
@@ -169,14 +170,6 @@ def _coefficients(
             return multi_krum(products_NN, weights_N, byzantine, keep)
         case GeometricMedian(iterations=iterations, smoothing_millionths=smoothing_millionths):
             return geometric_median(products_NN, weights_N, iterations, smoothing_millionths)
-
-
-def _total(values: Sequence[float]) -> float:
-    # Avoid sum(): it uses compensated summation since Python 3.12, so its result depends on the version.
-    total = 0.0
-    for value in values:
-        total += value
-    return total
 
 
 def select_distinct(contributions: Sequence[Contribution]) -> list[Contribution]:

@@ -2,11 +2,12 @@
 
 import math
 from collections.abc import Sequence
+from statistics import median_low
 
 import numpy as np
 
 from contracts.aggregation.blocks import Float64Array
-from contracts.aggregation.inner_products import squared_distances
+from contracts.aggregation.inner_products import neighbour_distances, ordered_sum
 from contracts.aggregation.spec import MILLION
 
 
@@ -30,32 +31,19 @@ def geometric_median(
         One unnormalized coefficient per contribution.
     """
     smoothing = smoothing_millionths / MILLION
-    distances = _median_distances(squared_distances(products_NN))
+    distances = [math.sqrt(median_low(others or [0.0])) for others in neighbour_distances(products_NN)]
     for _ in range(iterations):
         distances = _distances_from(products_NN, _coefficients(weights_N, distances, smoothing))
     return _coefficients(weights_N, distances, smoothing)
 
 
-def _median_distances(squared_NN: Float64Array) -> list[float]:
-    """Return each contribution's lower median distance to the others, or 0 if it is alone."""
-    indices = range(len(squared_NN))
-    medians: list[float] = []
-    for index in indices:
-        others = sorted(float(squared_NN[index, other]) for other in indices if other != index)
-        medians.append(math.sqrt(others[(len(others) - 1) // 2]) if others else 0.0)
-    return medians
-
-
 def _distances_from(products_NN: Float64Array, coefficients_N: Sequence[float]) -> list[float]:
     """Return each contribution's distance to the mean weighted by ``coefficients_N``."""
-    total, with_point_N = 0.0, np.zeros(len(products_NN))
+    total, with_point_N = ordered_sum(coefficients_N), np.zeros(len(products_NN))
     for coefficient, products_N in zip(coefficients_N, products_NN, strict=True):
-        total += coefficient
         with_point_N += coefficient * products_N
     with_point_N /= total
-    square = 0.0
-    for coefficient, with_point in zip(coefficients_N, with_point_N, strict=True):
-        square += coefficient * float(with_point)
+    square = ordered_sum(np.multiply(coefficients_N, with_point_N))
     squared_N = np.diag(products_NN) - 2 * with_point_N + square / total
     return [math.sqrt(max(0.0, squared)) for squared in squared_N]
 

@@ -6,7 +6,9 @@ in a fixed order. Norms and distances are accurate to about 1e-6 of the longer u
 Shape suffixes: N contributions, B elements of a block, R rank of a module, S = N · R.
 """
 
-from collections.abc import Sequence
+import operator
+from collections.abc import Iterable, Sequence
+from functools import reduce
 
 import numpy as np
 
@@ -70,6 +72,17 @@ def squared_distances(products_NN: Float64Array) -> Float64Array:
     """Convert an (N, N) Gram matrix to the (N, N) pairwise squared distances."""
     squares_N = np.diag(products_NN)
     return np.maximum(squares_N[:, None] + squares_N - 2 * products_NN, 0)
+
+
+def ordered_sum(values: Iterable[float]) -> float:
+    """Add from left to right. ``sum`` compensates since Python 3.12, so its result depends on the version."""
+    return reduce(operator.add, values, 0.0)
+
+
+def neighbour_distances(products_NN: Float64Array) -> list[list[float]]:
+    """Return each update's squared distances to the N − 1 others, ascending, given their Gram matrix."""
+    rows = enumerate(squared_distances(products_NN))
+    return [sorted(np.delete(row_N, index).tolist()) for index, row_N in rows]
 
 
 def pairwise_sum(values: Float64Array) -> Float64Array:

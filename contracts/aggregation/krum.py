@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from contracts.aggregation.blocks import Float64Array
-from contracts.aggregation.inner_products import squared_distances
+from contracts.aggregation.inner_products import neighbour_distances, ordered_sum
 
 
 def multi_krum(products_NN: Float64Array, weights_N: Sequence[int], byzantine: int, keep: int) -> list[float]:
@@ -33,14 +33,6 @@ def ranking(products_NN: Float64Array, byzantine: int) -> list[int]:
     A score is the sum of the squared distances to the max(1, N − byzantine − 2) nearest other contributions,
     added in ascending order in float64. With N = 2 the scores tie, so the lower node address wins.
     """
-    distances_NN = squared_distances(products_NN)
-    count = len(distances_NN)
-    neighbours = max(1, count - byzantine - 2)
-    scores: list[float] = []
-    for index in range(count):
-        others = sorted(float(distances_NN[index, other]) for other in range(count) if other != index)
-        score = 0.0
-        for distance in others[:neighbours]:
-            score += distance
-        scores.append(score)
-    return sorted(range(count), key=lambda index: (scores[index], index))
+    neighbours = max(1, len(products_NN) - byzantine - 2)
+    scores = [ordered_sum(others[:neighbours]) for others in neighbour_distances(products_NN)]
+    return sorted(range(len(scores)), key=lambda index: (scores[index], index))
