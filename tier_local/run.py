@@ -406,7 +406,7 @@ class Run:
 
     def plot(self, file: str | Path | None = None) -> Figure:
         """Return a Matplotlib figure of each network's validation loss by round; save it to any `file`."""
-        from tier_local.evaluation.figures import ResultFigure
+        from tier_local.evaluation.figures import ResultFigure, style_axes
 
         curves: dict[str, dict[int, float]] = {}
         for each in self.rounds:
@@ -421,10 +421,8 @@ class Run:
         axes = figure.add_subplot(xlabel="round", ylabel="nats")
         for network, curve in sorted(curves.items()):
             axes.plot(list(curve), list(curve.values()), "o-", label=network)
-        axes.set_title("Validation loss of the federated model", loc="left", fontweight="bold")
+        style_axes(axes, "Validation loss of the federated model")
         axes.locator_params(axis="x", integer=True)
-        axes.grid(alpha=0.25)
-        axes.spines[["top", "right"]].set_visible(False)
         if len(curves) <= _MAX_LEGEND_ENTRIES:
             axes.legend(frameon=False)
         return figure.finish(file)

@@ -191,18 +191,14 @@ def new_run_folder(folder: Path) -> Iterator[RunLayout]:
 def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) -> "RunReport":
     from rich.console import Console
 
-    from deploy.demo.report import print_report, print_samples
+    from deploy.demo.report import print_report
     from deploy.demo.run import DemoRun
 
     with handle_errors(as_json=False), new_run_folder(folder) as layout, _managed_processes():
         run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
         try:
             report = run.run()
-            results = Console(highlight=False)
-            print_report(report, results)
-            if run.samples:
-                print_samples(run.samples, results)
-            _print_summary(report, layout)
+            print_report(report, layout, Console(highlight=False))
             if keep:
                 _serve_until_interrupted(run.hub)
         finally:
@@ -269,19 +265,6 @@ def _managed_processes() -> Iterator[None]:
 
 def _raise_interrupted(signal_number: int, frame: FrameType | None) -> None:
     raise _Interrupted
-
-
-def _print_summary(report: "RunReport", layout: RunLayout) -> None:
-    if report.verified:
-        typer.echo("Verified: every round was recomputed from the chain and the artifacts.")
-    else:
-        typer.echo(f"VERIFICATION FAILED: {report.verification_error}")
-    if report.audit is not None:
-        audit = report.audit
-        typer.echo(f"Audit log: {audit.rows} rows intact, {audit.anchored_rows} of them anchored on chain.")
-    typer.echo(f"Adapter (PEFT): {report.adapter_folder}")
-    typer.echo(f"Learning curve: {layout.learning_curve}")
-    typer.echo(f"Report: {layout.report}")
 
 
 def _serve_until_interrupted(hub: "LocalHub") -> None:

@@ -1,21 +1,21 @@
-"""The report of a demo run, as ``report.json`` and as tables for the terminal."""
+"""The report of a demo run, as ``report.json``, as tables for the terminal, and as a learning curve."""
 
 import json
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict, Field
 from rich.console import Console
 from rich.table import Table
-from rich.text import Text
 
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
-from contracts.sanitize import sanitize_excerpt
 from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
+from deploy.consortium.layout import RunLayout, write_json
 from deploy.demo.evaluation import ROUND_PREFIX
-from tier_local.evaluation.results import BASE, Evaluation, Sample
+from tier_local.evaluation.figures import ResultFigure, style_axes
+from tier_local.evaluation.results import BASE, Evaluation
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 
@@ -83,16 +83,22 @@ class RunReport(_Model):
     seconds: Mapping[str, float]
     seconds_total: float = Field(ge=0)
 
+    def save(self, file: Path) -> None:
+        """Write the report without the sample completions, which hold the user's records."""
+        fields = self.model_dump(mode="json")
+        fields["test_set"]["samples"] = []
+        write_json(file, fields)
+
 
 def build_round_report(
-    resource: RoundResponse, network_by_node: Mapping[str, str], poisoned_node: str | None, journal: Path
+    resource: RoundResponse, network_by_node: Mapping[str, str], poisoned: str | None, journal: Path
 ) -> RoundReport:
     """Build one round's report: outcome and gas from the hub, timing and traffic from the coordinator's log.
 
     Args:
         resource: The round, as the hub returns it.
         network_by_node: Network names by node address.
-        poisoned_node: The attacker's address, if there is one.
+        poisoned: The attacking network, if there is one.
         journal: The coordinator's journal file.
     """
     stages, traffic = _read_round_journal(journal, resource.task, resource.round)
@@ -107,7 +113,7 @@ def build_round_report(
                 digest=proposal.adapter_digest,
                 effect_micronats=proposal.effect_micronats,
                 standing=proposal.standing,
-                poisoned=proposal.node == poisoned_node,
+                poisoned=network_by_node[proposal.node] == poisoned,
             )
             for proposal in resource.proposals
         ),
@@ -142,42 +148,41 @@ def _read_round_journal(
     return dict(slowest), traffic
 
 
-def print_report(report: RunReport, console: Console) -> None:
-    """Print the tables of test results, rounds and points, and the rules that the run relaxed."""
-    console.print(_test_set_table(report.test_set))
-    console.print(_round_table(report))
-    console.print(_points_table(report))
-    if report.relaxed_rules:
-        console.print("\n  ".join(["Relaxed rules:", *report.relaxed_rules]), markup=False)
+def print_report(report: RunReport, layout: RunLayout, console: Console) -> None:
+    """Print the test results, the tables of rounds and points, the verification, and the run's files."""
+    console.out(report.test_set, end="\n\n")
+    console.print(_round_table(report), _points_table(report))
+    if report.verified:
+        console.out("Verified: every round was recomputed from the chain and the artifacts.")
+    else:
+        console.out(f"VERIFICATION FAILED: {report.verification_error}")
+    if audit := report.audit:
+        console.out(f"Audit log: {audit.rows} rows intact, {audit.anchored_rows} of them anchored on chain.")
+    console.out(f"Adapter (PEFT): {report.adapter_folder}")
+    console.out(f"Learning curve: {layout.learning_curve}")
+    console.out(f"Report: {layout.report}")
 
 
-def print_samples(samples: Sequence[Sample], console: Console) -> None:
-    """Print test prompts with the completions of the base model and the final model. They are not saved."""
-    table = Table(title="Sample completions", show_lines=True)
-    columns = ("prompt", "reference", "base model", "final model")
-    for column in columns:
-        table.add_column(column, ratio=1)
-    for each in samples:
-        texts = (each.prompt, each.reference, *each.completions.values())
-        table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
-    console.print(table)
-
-
-def _test_set_table(evaluation: Evaluation) -> Table:
+def plot_learning_curve(evaluation: Evaluation, file: Path) -> None:
+    """Save a plot of the first metric after each round, with 95% intervals and any baselines."""
     metric = evaluation.metrics[0]
-    name, heading = ("Accuracy", "accuracy") if metric == "accuracy" else ("Loss", "nats per token")
-    table = Table(title=f"{name} on {evaluation.records} test records")
-    table.add_column("model")
-    table.add_column(heading, justify="right")
-    table.add_column("95% interval", justify="right")
-    for model, results in evaluation.models.items():
-        low, high = results[metric].low, results[metric].high
-        name = (
-            "base model" if model == BASE else f"after {model}" if model.startswith(ROUND_PREFIX) else model
-        )
-        interval = "not enough data" if low is None or high is None else f"{low:.3f} to {high:.3f}"
-        table.add_row(name, f"{results[metric].value:.3f}", interval)
-    return table
+    results = {name: each[metric] for name, each in evaluation.models.items()}
+    curve = {name: each for name, each in results.items() if name == BASE or name.startswith(ROUND_PREFIX)}
+    note = f"{evaluation.records} records that no hospital trained on; bars are 95% confidence intervals"
+    figure = ResultFigure((7, 4.2), [note])
+    axes = figure.add_subplot(xmargin=0.12, ymargin=0.1)
+    axes.plot(list(curve), [each.value for each in curve.values()], "o-", label="federated")
+    for position, each in enumerate(curve.values()):
+        axes.annotate(f"{each.value:.3f}", (position, each.value), (6, -12), textcoords="offset points")
+        if each.low is not None and each.high is not None:
+            axes.vlines(position, each.low, each.high, alpha=0.6)
+    baselines = {name: each.value for name, each in results.items() if name not in curve}
+    for number, (name, value) in enumerate(baselines.items(), 1):
+        axes.axhline(value, color=f"C{number}", linestyle="--", label=f"{name} ({value:.3f})")
+    if baselines:
+        axes.legend(frameon=False)
+    style_axes(axes, f"Test {metric} after each round")
+    figure.finish(file)
 
 
 def _round_table(report: RunReport) -> Table:

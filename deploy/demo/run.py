@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import product, starmap
@@ -11,7 +11,6 @@ from pathlib import Path
 from rich.console import Console
 
 from collegium.task_folder import BuiltTask
-from contracts.api.rounds import RoundResponse
 from contracts.task.base_model import FolderSource
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.consortium import DeployedConsortium
@@ -21,20 +20,19 @@ from deploy.consortium.deployed.networks import InnerMode
 from deploy.consortium.deployed.progress import show_step
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError
-from deploy.consortium.deployed.treasury import COLLATERAL, MoneyReport, wait_for_payout
-from deploy.consortium.layout import RunLayout, write_json
+from deploy.consortium.deployed.treasury import COLLATERAL, wait_for_payout
+from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import find_hospitals
 from deploy.consortium.poison import POISONING_BACKEND
 from deploy.consortium.simulation import add_baselines, save_round
 from deploy.demo import custom_data, icd10, random_llama, toy_data
 from deploy.demo.custom_data import CustomData
 from deploy.demo.evaluation import BackgroundEvaluator
-from deploy.demo.learning_curve import plot_learning_curve
 from deploy.demo.profile import Profile
-from deploy.demo.report import AuditReport, RunReport, build_round_report
+from deploy.demo.report import AuditReport, RunReport, build_round_report, plot_learning_curve
 from deploy.hub.proxy import find_nginx
 from tier_local.data.records import HELDOUT_FILE, count_lines
-from tier_local.evaluation.results import FEDERATED, Evaluation, Sample
+from tier_local.evaluation.results import FEDERATED, Evaluation
 from tier_local.hospital.operations import Hospital
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
@@ -88,8 +86,6 @@ class DemoRun:
         self._console = console
         self._hosts = hosts or Hosts()
         self.hub = LocalHub(layout, HubAddresses.allocate(self._hosts.hub, proxy=options.proxy))
-        self.samples: Sequence[Sample] = ()
-        """Sample completions of the final model, after a run on custom data."""
         self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
@@ -106,11 +102,10 @@ class DemoRun:
         start_s = time.monotonic()
         running = self.start()
         spec, layout, cache = running.consortium.task.spec, self._layout, self._options.model_cache
-        relaxed, base_model = (
-            running.consortium.list_relaxed_rules(),
-            model_cache.find(spec.base_model, cache),
+        base_model = model_cache.find(spec.base_model, cache)
+        run = Run.create(
+            layout.folder, spec, model_cache=cache, relaxed_rules=running.consortium.list_relaxed_rules()
         )
-        run = Run.create(layout.folder, spec, model_cache=cache, relaxed_rules=relaxed)
         kind = load_kind(spec.data, base_model)
         # Started now, because the CPU is free while the task waits for the council and the chain.
         with closing(BackgroundEvaluator(spec, kind, layout.test_records)) as evaluator:
@@ -134,12 +129,36 @@ class DemoRun:
             run.export(layout.result, base=None if spec.base_model.source.kind == "hub" else str(base_model))
         if self._profile.is_private and self._options.inner is InnerMode.DEPLOYED:
             self._print_privacy_spent()
-        self.samples = test_set.samples
         # Fetch the rounds last: the hub may see a round close before it has counted all of its gas.
         rounds = list(self.hub.client.rounds(task))
-        seconds = time.monotonic() - start_s
-        report = self._build_report(running, rounds, test_set, money, verification_error, audit, seconds)
-        write_json(layout.report, report.model_dump(mode="json"))
+        points = dict.fromkeys(running.nodes, 0)
+        for resource in rounds:
+            for earned in resource.points:
+                points[earned.node] += earned.points
+        backends = self._options.inner_backends
+        poisoned = next((name for name in backends if backends[name] == POISONING_BACKEND), None)
+        relaxed = tuple(running.consortium.list_relaxed_rules())  # A policy may have been edited meanwhile.
+        report = RunReport(
+            profile=self._profile.name,
+            seed=self._options.seed,
+            poisoned_network=poisoned,
+            relaxed_rules=relaxed,
+            test_set=test_set.model_copy(update={"relaxed_rules": relaxed}),
+            rounds=tuple(
+                build_round_report(each, running.nodes, poisoned, layout.coordinator_journal)
+                for each in rounds
+            ),
+            points=points,
+            money=money,
+            networks=running.nodes,
+            verified=verification_error is None,
+            verification_error=verification_error,
+            audit=audit,
+            adapter_folder=str(layout.result),
+            seconds=self._seconds,
+            seconds_total=round(time.monotonic() - start_s, 2),
+        )
+        report.save(layout.report)
         plot_learning_curve(test_set, layout.learning_curve)
         return report
 
@@ -244,40 +263,3 @@ class DemoRun:
         except ConsortiumError as error:
             return str(error), None
         return None, audit
-
-    def _build_report(
-        self,
-        running: DeployedConsortium,
-        rounds: list[RoundResponse],
-        test_set: Evaluation,
-        money: MoneyReport | None,
-        verification_error: str | None,
-        audit: AuditReport | None,
-        seconds_total: float,
-    ) -> RunReport:
-        names, backends = running.nodes, self._options.inner_backends
-        poisoned = next((node for node in names if backends.get(names[node]) == POISONING_BACKEND), None)
-        points = dict.fromkeys(names, 0)
-        for resource in rounds:
-            for earned in resource.points:
-                points[earned.node] += earned.points
-        return RunReport(
-            profile=self._profile.name,
-            seed=self._options.seed,
-            poisoned_network=names[poisoned] if poisoned else None,
-            relaxed_rules=tuple(running.consortium.list_relaxed_rules()),
-            # Samples hold the user's records, which must not be saved.
-            test_set=test_set.model_copy(update={"samples": ()}),
-            rounds=tuple(
-                build_round_report(each, names, poisoned, self._layout.coordinator_journal) for each in rounds
-            ),
-            points=points,
-            money=money,
-            networks=names,
-            verified=verification_error is None,
-            verification_error=verification_error,
-            audit=audit,
-            adapter_folder=str(self._layout.result),
-            seconds=self._seconds,
-            seconds_total=round(seconds_total, 2),
-        )

@@ -95,7 +95,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert process.wait(timeout=60) == 0, output
     assert attempts.succeeded == []
     assert "letters.csv" in copy.output
-    assert "final model" in output
+    assert "\nround 1: " in output
 
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     rounds = report["rounds"]

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Self
 
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from collegium.system.files import atomic_write
@@ -46,3 +47,10 @@ class ResultFigure(Figure):
         return image.getvalue()
 
     _repr_png_ = render
+
+
+def style_axes(axes: Axes, title: str) -> None:
+    """Give a panel its title, and the grid and frame that all plots share."""
+    axes.set_title(title, loc="left", fontweight="bold")
+    axes.grid(alpha=0.25)
+    axes.spines[["top", "right"]].set_visible(False)

@@ -155,6 +155,8 @@ class Evaluation(_Result):
 
     def draw(self, axes: "Axes", metric: str, title: str | None = None) -> None:
         """Draw each model's value and interval of one metric into Matplotlib axes."""
+        from tier_local.evaluation.figures import style_axes
+
         for row, (name, results) in enumerate(self.select(metric).models.items()):
             result, color = results[metric], _COLORS.get(name, _OTHER_COLOR)
             axes.plot(result.value, row, "o", color=color)
@@ -163,12 +165,10 @@ class Evaluation(_Result):
         if metric == "accuracy" and self.majority_baseline is not None:
             axes.axvline(self.majority_baseline, color="black", linestyle="--", linewidth=1)
             axes.set_xlabel("dashed: majority baseline", fontsize="small")
-        axes.set_title(title or metric, loc="left", fontweight="bold")
+        style_axes(axes, title or metric)
         axes.set_yticks(range(len(self.models)), list(self.models), parse_math=False)
         axes.set_ylim(len(self.models) - 0.5, -0.5)
         axes.locator_params(axis="x", nbins=5)
-        axes.grid(alpha=0.25)
-        axes.spines[["top", "right"]].set_visible(False)
 
     def __str__(self) -> str:
         rows = list(self._list_rows())

@@ -3,18 +3,15 @@
 import json
 from collections import Counter
 from contextlib import closing
-from io import StringIO
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from rich.console import Console
 
 from contracts.task.parent import read_parent
 from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.report import print_samples
 from tests.e2e.test_demo import write_letters
 from tier_local.data.records import read_records
 from tier_local.errors import InvalidInputError
@@ -59,9 +56,7 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     assert result.metrics == ["loss_nats"]
     losses = {name: each["loss_nats"].value for name, each in result.models.items()}
     assert losses == pytest.approx(dict.fromkeys(["base", "round 1", "central"], losses["base"]))
-    output = StringIO()
-    print_samples(result.samples, Console(file=output, width=200))
-    assert "it is" in output.getvalue()
+    assert "it is" in str(result)
     assert "it is" not in str(hub.post.call_args_list)
 
 

@@ -1,13 +1,15 @@
 """The demo's report shows test accuracy for classification tasks, and otherwise the loss."""
 
 from io import StringIO
+from pathlib import Path
 
 import pytest
 from rich.console import Console
 
 from contracts.digests import ZERO_DIGEST
+from deploy.consortium.layout import RunLayout
 from deploy.demo.report import RunReport, print_report
-from tier_local.evaluation.results import BASE, Evaluation, MetricResult
+from tier_local.evaluation.results import BASE, Evaluation, MetricResult, Sample
 
 
 def make_evaluation(model: str, loss_nats: float, accuracy: float | None) -> Evaluation:
@@ -33,26 +35,28 @@ def make_evaluation(model: str, loss_nats: float, accuracy: float | None) -> Eva
 @pytest.mark.parametrize(
     ("accuracies", "title", "metrics"),
     [
-        ((0.25, 0.75), "Accuracy on 40", ("0.250", "0.750", "0.650 to 0.850")),
+        ((0.25, 0.75), "accuracy", ("0.250", "0.750", "0.650, 0.850")),
         (
             (None, None),
-            "Loss on 40",
-            ("2.500", "1.500", "1.400 to 1.600"),
+            "loss_nats",
+            ("2.500", "1.500", "1.400, 1.600"),
         ),
     ],
 )
-def test_test_set_metrics_are_shown(
-    accuracies: tuple[float | None, float | None], title: str, metrics: tuple[str, ...]
+def test_test_set_metrics_are_shown_and_samples_are_not_saved(
+    tmp_path: Path, accuracies: tuple[float | None, float | None], title: str, metrics: tuple[str, ...]
 ) -> None:
     """Round 1 was aborted."""
     test_set = make_evaluation(BASE, 2.5, accuracies[0])
     test_set.models.update(make_evaluation("round 2", 1.5, accuracies[1]).models)
+    relaxed = ("terms.voters = 3 (default: 4)",)
+    sample = Sample(prompt="[/a patient]", reference="a", completions={BASE: "b"})
     report = RunReport(
         profile="tiny",
         seed=1,
-        relaxed_rules=("terms.voters = 3 (default: 4)",),
+        relaxed_rules=relaxed,
         poisoned_network=None,
-        test_set=test_set,
+        test_set=test_set.model_copy(update={"relaxed_rules": relaxed, "samples": (sample,)}),
         rounds=(),
         points={},
         money=None,
@@ -65,8 +69,11 @@ def test_test_set_metrics_are_shown(
         seconds_total=1,
     )
     output = StringIO()
-    print_report(report, Console(file=output, width=200))
+    print_report(report, RunLayout(tmp_path), Console(file=output, width=200))
     assert report.relaxed_rules[0] in output.getvalue()
     assert title in output.getvalue()
     assert all(metric in output.getvalue() for metric in metrics)
-    assert "after round 2" in output.getvalue()
+    assert "round 2" in output.getvalue()
+    assert sample.prompt in output.getvalue()
+    report.save(file := tmp_path / "report.json")
+    assert RunReport.model_validate_json(file.read_bytes()).test_set.samples == ()
