@@ -13,10 +13,9 @@ from rich.console import Console
 from collegium.task_folder import BuiltTask
 from contracts.task.base_model import FolderSource
 from deploy.consortium.consortium import Consortium
-from deploy.consortium.deployed.consortium import DeployedConsortium
+from deploy.consortium.deployed.consortium import DeployedConsortium, InnerMode
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.hub import LocalHub
-from deploy.consortium.deployed.networks import InnerMode
 from deploy.consortium.deployed.progress import show_step
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError

@@ -28,9 +28,9 @@ from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
+from deploy.consortium.deployed.consortium import InnerMode
 from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.hub import LocalHub
-from deploy.consortium.deployed.networks import InnerMode
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data

@@ -10,7 +10,7 @@ import pytest
 from rich.console import Console
 
 from collegium.system.processes import ProcessTree
-from deploy.consortium.deployed.networks import InnerMode
+from deploy.consortium.deployed.consortium import InnerMode
 from deploy.consortium.deployed.treasury import COLLATERAL, POOL
 from deploy.consortium.layout import MIN_PHASE_S, RunLayout
 from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND

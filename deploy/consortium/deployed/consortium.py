@@ -1,8 +1,9 @@
 """A consortium's rounds through NVFlare, Flower, the hub and the chain."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from enum import StrEnum
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -13,8 +14,9 @@ from rich.console import Console
 from collegium.task_folder import TERMS_FILE
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import CreateTask
+from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.improvement import compute_improvement
+from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing, is_stagnant
@@ -22,22 +24,30 @@ from contracts.task.parent import read_parent
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.federations import start_hospitals
-from deploy.consortium.deployed.hosts import Hosts
+from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, Hosts
 from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
-from deploy.consortium.deployed.networks import (
-    InnerMode,
-    approve_task,
-    build_node_options,
-    enrol_networks,
-    start_nodes,
-)
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.progress import RoundWatcher, show_step
-from deploy.consortium.deployed.services import HubAddresses
+from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError, contain_processes
 from deploy.consortium.deployed.treasury import fund_task
-from deploy.consortium.layout import require_anvil, write_json
+from deploy.consortium.layout import RunLayout, require_anvil, write_json
+from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
+from tier_global.keys import create_key
+from tier_global.node.config import NodeConfig
 from tier_local.files import mmap_copy
 from tier_local.provisioning.provision import shared_nvflare_process
+
+INVITE_TTL_S = 3_600
+
+
+class InnerMode(StrEnum):
+    """The environment of the networks' inner rounds."""
+
+    SIMULATOR = "simulator"
+    """At the node, without NVFlare. Only for tests that are not about the inner tier."""
+    DEPLOYED = "deployed"
+    """In a provisioned NVFlare federation per network, which stays up between rounds."""
 
 
 @dataclass(frozen=True)
@@ -75,13 +85,15 @@ class DeployedConsortium:
             inner: Where the inner rounds run.
         """
         with show_step(console, "Starting the networks' nodes and hospitals"), shared_nvflare_process():
-            options = build_node_options(consortium, hub.addresses, hosts, inner, inner_backends)
-            nodes = enrol_networks(hub, options)
-            hub.wait_for_flower_keys(len(nodes))
-            start_nodes(hub, list(consortium.networks), hosts)
+            running = cls(
+                consortium, hub, _create_ordered_keys(hub.layout, consortium.networks), hosts, console
+            )
+            running._enrol_networks(inner, inner_backends)
+            hub.wait_for_flower_keys(len(running.nodes))
+            running._start_nodes()
             if inner is InnerMode.DEPLOYED:
                 start_hospitals(hub.supervisor, consortium, hosts)
-        return cls(consortium, hub, nodes, hosts, console)
+        return running
 
     def play(self) -> Iterator[RoundResult]:
         """Create the task, yield each round's result, and then verify all rounds against the chain."""
@@ -101,7 +113,7 @@ class DeployedConsortium:
         with show_step(self.console, "Creating the task and collecting the networks' approvals"):
             with council_approval(layout, CreateTask(terms=terms)):
                 task = int(hub.run_command("submit", str(built.folder), "--wait")["task"])
-            approve_task(hub, self.consortium.networks, self.hosts, task)
+            self.approve_task(task)
             if terms.has_money:
                 hub.supervisor.wait_for(
                     lambda: len(hub.client.task(task).approved) == len(self.nodes),
@@ -110,6 +122,20 @@ class DeployedConsortium:
                 )
                 fund_task(hub, task, self.nodes)
         return task
+
+    def approve_task(self, task: int) -> None:
+        """Make each network's node sign its approval of a task and submit it to the hub."""
+        for name in self.consortium.networks:
+            self.hub.supervisor.run(
+                f"node-approve-{name}",
+                [
+                    # The doctor's trial would take as long as a round: all hospitals share this machine.
+                    *(BIN / "collegium", "node", "approve", "--yes", "--no-doctor"),
+                    *("--config", self.hub.layout.node_settings(name), "--task", str(task)),
+                ],
+                timeout_s=READY_TIMEOUT_S,
+                host=self.hosts.network(name),
+            )
 
     def follow_rounds(self, task: int) -> Iterator[RoundResult]:
         """Show a task's progress, and yield each round as it closes. An aborted round is repeated instead."""
@@ -129,6 +155,61 @@ class DeployedConsortium:
             yield self._read_result(closed)
             if state.ended_unix_s is not None and state.rounds_closed == number:
                 return
+
+    def _enrol_networks(self, inner: InnerMode, inner_backends: Mapping[str, str]) -> None:
+        """Invite and set up each node, approve it as the hub's admin, and have the council admit it."""
+        hub, layout, addresses = self.hub, self.hub.layout, self.hub.addresses
+        # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
+        trusted = layout.hub_ca if addresses.has_proxy else layout.superlink_certificate
+        admissions = []
+        for group, name in enumerate(self.consortium.networks, start=1):
+            invite = Invite(
+                network=name,
+                secret=hub.client.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
+                hub_url=addresses.hub_url,
+                hub_ca=trusted.read_text(),
+                deployment=Deployment.parse(layout.deployment.read_bytes()),
+            )
+            is_deployed = inner is InnerMode.DEPLOYED
+            options = NodeOptions(
+                rpc_url=addresses.rpc_url,
+                network=build_network_table(self.consortium, name, inner),
+                server=(self.hosts.network(name).address, reserve_port()) if is_deployed else None,
+                extra_settings={
+                    "superlink_url": addresses.superlink_url,
+                    "supernode_port": reserve_port(),
+                    "inner_backend": inner_backends.get(name),
+                },
+            )
+            summary = set_up_node(layout.network(name), invite, options, None)
+            hub.client.approve_enrolment(summary.enrolment, summary.check_number)
+            # The council takes the addresses from the networks, and does not trust the hub for them.
+            admissions.append(Admit(node=summary.address, signer=summary.address, group=group))
+        with council_approval(layout, *admissions):
+            hub.supervisor.wait_for(
+                lambda: {node.node for node in hub.client.nodes()} == set(self.nodes),
+                "the council to admit the nodes",
+                COMMAND_TIMEOUT_S,
+            )
+
+    def _start_nodes(self) -> None:
+        """Run `collegium node start` for each network, and wait until its signer and Flower client listen."""
+        settings = {
+            name: NodeConfig.load(self.hub.layout.node_settings(name)) for name in self.consortium.networks
+        }
+        for name, config in settings.items():
+            command: list[str | Path] = [BIN / "collegium", "node", "start", "--config", config.file]
+            self.hub.supervisor.launch(f"node-{name}", command, host=self.hosts.network(name))
+        self.hub.supervisor.wait_for(
+            # A SuperNode's API listens only on loopback.
+            lambda: all(
+                self.hub.layout.signer_socket(name).is_socket()
+                and self.hosts.network(name).accepts_connections(config.supernode_port, LOOPBACK_ADDRESS)
+                for name, config in settings.items()
+            ),
+            "the nodes to be ready",
+            READY_TIMEOUT_S,
+        )
 
     def _read_result(self, closed: RoundResponse) -> RoundResult:
         names = self.nodes
@@ -174,3 +255,24 @@ def deploy_consortium(
         with show_step(console, "Starting the chain, the hub and the council"):
             hub.start()
         yield DeployedConsortium.start(consortium, hub, Hosts(), console, inner_backends or {})
+
+
+def build_network_table(consortium: Consortium, name: str, inner: InnerMode) -> dict[str, object]:
+    """Return the `[network]` table of a node's settings."""
+    if inner is InnerMode.SIMULATOR:
+        return consortium.networks[name].model_dump(mode="json", exclude_none=True)
+    policies = consortium.read_policies(name)
+    return {"sites": [{"name": site, "policy_digest": policy.digest} for site, policy in policies.items()]}
+
+
+def _create_ordered_keys(layout: RunLayout, networks: Collection[str]) -> dict[str, str]:
+    """Create random node keys that sort like the networks' names, and return the names by address.
+
+    Aggregation sums in the order of the addresses, so any other order could change a model's last bits.
+    """
+    files = [layout.network(name) / f"{KEY_FILE}.new" for name in networks]
+    keys = {create_key(file).address: file for file in files}
+    addresses = dict(zip(sorted(networks), sorted(keys, key=str.lower), strict=True))
+    for name, address in addresses.items():
+        keys[address].rename(layout.network(name) / KEY_FILE)
+    return {addresses[name]: name for name in networks}

@@ -2,13 +2,12 @@
 
 import os
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from collegium.system.settings_file import render_toml
+from deploy.consortium.deployed.consortium import DeployedConsortium, InnerMode, build_network_table
 from deploy.consortium.deployed.hosts import Host, Hosts
-from deploy.consortium.deployed.networks import InnerMode, approve_task, build_node_options
-from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.layout import RunLayout
 from deploy.demo.cli import approve_at_all_hospitals
 from tests.support.consortium import SPEC, create_consortium
@@ -33,9 +32,9 @@ class CommandsDouble:
 
 def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
     commands, layout = CommandsDouble(), RunLayout(tmp_path)
-    hub = SimpleNamespace(supervisor=commands, layout=layout)
+    hub = Mock(supervisor=commands, layout=layout)
     hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
-    approve_task(hub, ["one", "two"], hosts, 1)  # type: ignore[arg-type]
+    DeployedConsortium(Mock(networks=["one", "two"]), hub, {}, hosts, Mock()).approve_task(1)
     configs = [ran[ran.index("--config") + 1] for ran in commands.ran]
     assert configs == [str(layout.network(name) / "node.toml") for name in ("one", "two")]
     assert [ran[:2] == ["on", "two"] for ran in commands.ran] == [False, True]
@@ -49,10 +48,10 @@ def make_network(layout: RunLayout, inner: InnerMode) -> Network:
         consortium = create_consortium(layout, ["one"])
     finally:
         os.umask(old_mask)
-    new = build_node_options(consortium, HubAddresses.allocate(), Hosts(), inner, {})
-    deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
+    table = build_network_table(consortium, "one", inner)
+    deployed = {} if inner is InnerMode.SIMULATOR else {"environment": "production", "admin_kit": "admin"}
     file = layout.node_settings("one")
-    file.write_text("[network]\n" + render_toml(Network, {"name": "one", **new["one"].network, **deployed}))
+    file.write_text("[network]\n" + render_toml(Network, {"name": "one", **table, **deployed}))
     return Network.read(file)
 
 
