@@ -2,8 +2,8 @@
 
 import os
 import shutil
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Collection, Generator, Mapping
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -111,8 +111,7 @@ def simulate(
         )
         on_error.pop_all()
     try:
-        play = _play_deployed if deployed else _play_in_process
-        with play(consortium, dict.fromkeys(malicious, POISONING_BACKEND)) as results:
+        with closing(_play(consortium, malicious, deployed=deployed)) as results:
             for result in results:
                 save_round(run, result)
                 print_status(str(run.rounds[-1]))
@@ -191,19 +190,17 @@ def _place_records(
     return write_partition(checked, partition, folder, is_private=task.spec.privacy is not None)
 
 
-@contextmanager
-def _play_in_process(consortium: Consortium, backends: Mapping[str, str]) -> Iterator[Iterator[RoundResult]]:
-    with progress_bars() as update, closing(InProcessConsortium(consortium, backends, update)) as running:
-        yield running.play()
+def _play(consortium: Consortium, malicious: Collection[str], *, deployed: bool) -> Generator[RoundResult]:
+    backends = dict.fromkeys(malicious, POISONING_BACKEND)
+    if deployed:
+        # Imported here because it needs the libraries of the hub and the nodes.
+        from deploy.consortium.deployed.consortium import deploy_consortium
 
-
-@contextmanager
-def _play_deployed(consortium: Consortium, backends: Mapping[str, str]) -> Iterator[Iterator[RoundResult]]:
-    # Imported here because it needs the libraries of the hub and the nodes.
-    from deploy.consortium.deployed.consortium import deploy_consortium
-
-    with deploy_consortium(consortium, backends) as running:
-        yield running.play()
+        with deploy_consortium(consortium, backends) as running:
+            yield from running.play()
+    else:
+        with progress_bars() as update, closing(InProcessConsortium(consortium, backends, update)) as local:
+            yield from local.play()
 
 
 def save_round(run: Run, result: RoundResult) -> None:

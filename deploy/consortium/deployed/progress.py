@@ -23,17 +23,6 @@ _PLAIN_LINE_EVERY = 0.5
 _OPEN_PHASES = Phase.FINAL - Phase.REQUESTED
 
 
-@dataclass(frozen=True)
-class InnerProgress:
-    """The progress of one network's current training or evaluation job."""
-
-    network: str
-    stage: str
-    done: int
-    total: int
-    unit: str
-
-
 @contextmanager
 def show_step(console: Console, description: str) -> Iterator[None]:
     """Print a step's description; on a terminal, also show a spinner and the elapsed time until it ends."""
@@ -98,19 +87,19 @@ class RoundWatcher:
             self.console.print(
                 f"Round {number}: [bold]{phase}[/bold]{f' ({details})' if details else ''}", soft_wrap=True
             )
-        for job in read_inner_progress(self.layout, self._phase_start_unix_s):
+        for network, job in read_inner_progress(self.layout, self._phase_start_unix_s).items():
             # The total is unknown until every site has loaded its records.
             has_total = job.stage not in (Stage.STARTING, Stage.LOADING)
             status = f"{job.stage} {job.done}/{job.total} {job.unit}" if has_total else job.stage
             fraction = job.done / job.total if has_total and job.total else 0
             if self.console.is_terminal:
-                if job.network not in self._bar_ids:
-                    self._bar_ids[job.network] = bars.add_task(f"  {job.network}", status=status)
-                bars.update(self._bar_ids[job.network], completed=fraction, total=1, status=status)
+                if network not in self._bar_ids:
+                    self._bar_ids[network] = bars.add_task(f"  {network}", status=status)
+                bars.update(self._bar_ids[network], completed=fraction, total=1, status=status)
                 continue
             milestone = fraction // _PLAIN_LINE_EVERY
-            if milestone and self._is_new((number, phase, job.network, job.stage, milestone)):
-                self.console.print(f"  {job.network}: {status}")
+            if milestone and self._is_new((number, phase, network, job.stage, milestone)):
+                self.console.print(f"  {network}: {status}")
 
     def _is_new(self, key: object) -> bool:
         is_new = key not in self._printed
@@ -118,12 +107,12 @@ class RoundWatcher:
         return is_new
 
 
-def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerProgress]:
+def read_inner_progress(layout: RunLayout, since_unix_s: float) -> dict[str, Progress]:
     """Read the progress of each network's latest training or evaluation job from its progress files.
 
     Files last modified before ``since_unix_s`` are ignored, and networks without a newer one are left out.
     """
-    jobs = []
+    jobs = {}
     for folder in sorted(layout.network("").iterdir()):
         # In a deployed federation, only the hospitals know their progress.
         parts = _read_recent(layout.federation(folder.name).glob(f"*/{PROGRESS_FILE}"), since_unix_s)
@@ -132,7 +121,7 @@ def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerPro
             files = (Path(parent, PROGRESS_FILE) for parent, _, _ in os.walk(folder / "state"))
             parts = _read_recent(files, since_unix_s)[-1:]
         if parts:
-            jobs.append(_combine(folder.name, parts))
+            jobs[folder.name] = _combine(parts)
     return jobs
 
 
@@ -178,12 +167,12 @@ def _read_recent(files: Iterable[Path], since_unix_s: float) -> list[Progress]:
     return [Progress.model_validate_json(data) for _, data in sorted(found)]
 
 
-def _combine(network: str, parts: Sequence[Progress]) -> InnerProgress:
+def _combine(parts: Sequence[Progress]) -> Progress:
     """Sum the progress of the hospitals that are in the earliest stage."""
     stage = min((part.stage for part in parts), key=list(Stage).index)
     slowest = [part for part in parts if part.stage is stage]
     done, total = sum(part.done for part in slowest), sum(part.total for part in slowest)
-    return InnerProgress(network, stage, done, total, parts[0].unit)
+    return Progress(stage=stage, done=done, total=total, unit=parts[0].unit)
 
 
 def _format_counts(resource: RoundResponse) -> str:

@@ -11,7 +11,6 @@ import pytest
 from rich.console import Console
 
 from deploy.consortium.deployed.progress import (
-    InnerProgress,
     RoundWatcher,
     describe_phase,
     read_inner_progress,
@@ -82,9 +81,9 @@ def test_simulated_network_shows_the_progress_of_its_newest_job(tmp_path: Path) 
     write_progress(rounds / "1" / "training" / "progress.json", Stage.DONE, 14, age_s=100)
     write_progress(rounds / "2" / "training" / "progress.json", Stage.TRAINING, 3)
     layout.network("west").mkdir()
-    assert read_inner_progress(layout, NOW_UNIX_S - 200) == [
-        InnerProgress("east", "training", 3, 14, "steps")
-    ]
+    assert read_inner_progress(layout, NOW_UNIX_S - 200) == {
+        "east": Progress(stage=Stage.TRAINING, done=3, total=14, unit="steps")
+    }
 
 
 def test_job_may_delete_its_folder_during_the_search(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,7 +96,7 @@ def test_job_may_delete_its_folder_during_the_search(tmp_path: Path, monkeypatch
         return scandir(path)
 
     monkeypatch.setattr(os, "scandir", delete_and_scan)
-    assert read_inner_progress(layout, 0) == []
+    assert read_inner_progress(layout, 0) == {}
     assert not job.exists()
 
 
@@ -107,13 +106,17 @@ def test_deployed_network_shows_the_progress_of_its_slowest_hospitals(tmp_path: 
     federation = layout.federation("east")
     write_progress(federation / "hospital-1" / "progress.json", Stage.TRAINING, 5, age_s=1)
     write_progress(federation / "hospital-2" / "progress.json", Stage.LOADING, 0, age_s=1)
-    assert read_inner_progress(layout, NOW_UNIX_S - 1) == [InnerProgress("east", "loading", 0, 14, "steps")]
+    assert read_inner_progress(layout, NOW_UNIX_S - 1) == {
+        "east": Progress(stage=Stage.LOADING, done=0, total=14, unit="steps")
+    }
     write_progress(federation / "hospital-2" / "progress.json", Stage.TRAINING, 2)
-    assert read_inner_progress(layout, NOW_UNIX_S - 1) == [InnerProgress("east", "training", 7, 28, "steps")]
+    assert read_inner_progress(layout, NOW_UNIX_S - 1) == {
+        "east": Progress(stage=Stage.TRAINING, done=7, total=28, unit="steps")
+    }
 
 
 def test_a_job_of_an_earlier_phase_is_not_shown(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path)
     write_progress(layout.federation("east") / "hospital-1" / "progress.json", Stage.TRAINING, 14, age_s=9)
     write_progress(layout.network("west") / "state" / "progress.json", Stage.DONE, 14, age_s=9)
-    assert read_inner_progress(layout, NOW_UNIX_S - 1) == []
+    assert read_inner_progress(layout, NOW_UNIX_S - 1) == {}
