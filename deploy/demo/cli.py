@@ -6,10 +6,8 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from enum import StrEnum
+from contextlib import closing, contextmanager
 from pathlib import Path
-from types import FrameType
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -20,7 +18,7 @@ from collegium.client.errors import HubError
 from collegium.system.files import try_lock
 from collegium.system.supervisor import SignalWaiter
 from deploy.consortium.layout import RunLayout, require_anvil
-from deploy.demo.profile import PROFILES, Profile
+from deploy.demo.profile import PROFILES, Profile, ProfileName
 from tier_local.cli.common import handle_errors
 
 if TYPE_CHECKING:
@@ -34,17 +32,6 @@ _DATA, _VARIATIONS, _EXISTING = "Your own model and data", "Variations", "An exi
 app = typer.Typer(add_completion=False)
 
 
-class ProfileName(StrEnum):
-    """The keys of ``PROFILES``."""
-
-    DEMO = "demo"
-    TINY = "tiny"
-
-
-class _Interrupted(BaseException):
-    """A stop signal arrived. Like ``KeyboardInterrupt``, it passes through ``except Exception``."""
-
-
 @app.command()
 @exit_on_error
 def demo(
@@ -54,7 +41,7 @@ def demo(
     model_cache: Annotated[Path, typer.Option(help="Folder for base models.")] = Path("var/models"),
     profile: Annotated[
         ProfileName, typer.Option(help="demo: SmolLM2 on ICD-10 codes. tiny: one round of a random model.")
-    ] = ProfileName.DEMO,
+    ] = "demo",
     seed: Annotated[int, typer.Option(help="Seed for partitioning the data.")] = 1,
     keep: Annotated[bool, typer.Option("--keep", help="Keep everything running until Ctrl-C.")] = False,
     data: Annotated[
@@ -196,13 +183,11 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
 
     with handle_errors(as_json=False), new_run_folder(folder) as layout, _managed_processes():
         run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
-        try:
+        with closing(run.hub):
             report = run.run()
             print_report(report, layout, Console(highlight=False))
             if keep:
                 _serve_until_interrupted(run.hub)
-        finally:
-            run.stop()
     location = () if folder == DEFAULT_FOLDER else ("--out", str(layout.folder))
     typer.echo(f"To reopen the dashboard: {_format_command('demo', '--reopen', *location)}")
     return report
@@ -216,13 +201,10 @@ def _reopen(folder: Path) -> None:
     if not (layout.report.is_file() and layout.ports.is_file()):
         raise bad_input(f"{folder} holds no finished run: run the demo first, or pass its --out", "no_run")
     with _lock_folder(folder), _managed_processes():
-        hub = LocalHub(layout, HubAddresses.load(layout.ports))
-        try:
-            print_status("Restarting the chain and the hub")
+        print_status("Restarting the chain and the hub")
+        with closing(LocalHub(layout, HubAddresses.load(layout.ports))) as hub:
             hub.reopen()
             _serve_until_interrupted(hub)
-        finally:
-            hub.close()
 
 
 def approve_at_all_hospitals(layout: RunLayout, spec_digest: str) -> int:
@@ -253,18 +235,14 @@ def _managed_processes() -> Iterator[None]:
     from deploy.consortium.deployed.supervisor import contain_processes
 
     for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(signal_number, _raise_interrupted)
+        signal.signal(signal_number, signal.default_int_handler)
     try:
         with contain_processes():
             yield
     except HubError as error:
         raise CommandError(str(error), code=error.code) from error
-    except _Interrupted:
+    except KeyboardInterrupt:
         raise CommandError("interrupted; all processes were stopped", code="interrupted") from None
-
-
-def _raise_interrupted(signal_number: int, frame: FrameType | None) -> None:
-    raise _Interrupted
 
 
 def _serve_until_interrupted(hub: "LocalHub") -> None:

@@ -8,6 +8,7 @@ from typing import Literal, Self
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.layout import MIN_PHASE_S
 
+ProfileName = Literal["demo", "tiny"]
 NETWORK_NAMES = ("oncology", "internal", "senses", "perinatal")
 """The hospital networks, in the order of ``icd10.SPECIALTIES``."""
 HOSPITALS_PER_NETWORK = 2
@@ -19,7 +20,7 @@ _HERE = Path(__file__).parent
 class Profile:
     """A task draft, the terms that differ from its defaults, and the networks' names."""
 
-    name: Literal["demo", "tiny"]
+    name: ProfileName
     draft: Path
     terms: Mapping[str, int]
     networks: tuple[str, ...] = NETWORK_NAMES

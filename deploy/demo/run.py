@@ -60,10 +60,11 @@ class DemoOptions:
     """Classes that replace the inner tier of misbehaving networks, by network name."""
 
 
+@dataclass
 class DemoRun:
     """One run of a whole consortium: set-up, federated training, verification and export.
 
-    Args:
+    Attributes:
         profile: The task and the networks.
         layout: The run's paths; the folders must exist.
         options: The user's choices.
@@ -71,27 +72,21 @@ class DemoRun:
         hosts: Where each party runs; by default, all on this machine. Other hosts need ``options.proxy``.
     """
 
-    def __init__(
-        self,
-        profile: Profile,
-        layout: RunLayout,
-        options: DemoOptions,
-        console: Console,
-        hosts: Hosts | None = None,
-    ) -> None:
-        self._profile = profile
-        self._layout = layout
-        self._options = options
-        self._console = console
-        self._hosts = hosts or Hosts()
-        self.hub = LocalHub(layout, HubAddresses.allocate(self._hosts.hub, proxy=options.proxy))
+    profile: Profile
+    layout: RunLayout
+    options: DemoOptions
+    console: Console
+    hosts: Hosts = field(default_factory=Hosts)
+
+    def __post_init__(self) -> None:
+        self.hub = LocalHub(self.layout, HubAddresses.allocate(self.hosts.hub, proxy=self.options.proxy))
         self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
         """Run the demo: prepare data, start all services, train the task, then verify and export the result.
 
         Writes and returns the report, and plots the learning curve. A failed verification is recorded in the
-        report, not raised. The daemons keep running until ``stop`` is called.
+        report, not raised. The daemons keep running until ``hub`` is closed.
 
         Raises:
             CommandError: A step failed, or the proxy was requested and nginx is not installed.
@@ -100,7 +95,7 @@ class DemoRun:
         """
         start_s = time.monotonic()
         running = self.start()
-        spec, layout, cache = running.consortium.task.spec, self._layout, self._options.model_cache
+        spec, layout, cache = running.consortium.task.spec, self.layout, self.options.model_cache
         base_model = model_cache.find(spec.base_model, cache)
         run = Run.create(
             layout.folder, spec, model_cache=cache, relaxed_rules=running.consortium.list_relaxed_rules()
@@ -108,25 +103,25 @@ class DemoRun:
         kind = load_kind(spec.data, base_model)
         # Started now, because the CPU is free while the task waits for the council and the chain.
         with closing(BackgroundEvaluator(spec, kind, layout.test_records)) as evaluator:
-            self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
+            self.console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
             with self._timed("task"):
                 task = running.create_task()
             with self._timed("rounds"):
                 self._play_rounds(running, task, run, evaluator)
             money = None
-            if self._options.money:
+            if self.options.money:
                 with self._step("payout", "Waiting for the payout"):
                     money = wait_for_payout(self.hub, task)
             with self._step("verify", "Verifying every round and the audit log"):
                 verification_error, audit = self._verify(task)
             with self._step("test_set", "Evaluating on the test set"):
                 test_set = evaluator.wait()
-            if self._options.baselines:
+            if self.options.baselines:
                 with self._timed("baselines"):
                     test_set = self._add_baselines(running.consortium, run, evaluator)
         with self._step("export", "Exporting the adapter"), within_free_memory():
             run.export(layout.result, base=None if spec.base_model.source.kind == "hub" else str(base_model))
-        if self._profile.is_private and self._options.inner is InnerMode.DEPLOYED:
+        if self.profile.is_private and self.options.inner is InnerMode.DEPLOYED:
             self._print_privacy_spent()
         # Fetch the rounds last: the hub may see a round close before it has counted all of its gas.
         rounds = list(self.hub.client.rounds(task))
@@ -134,12 +129,12 @@ class DemoRun:
         for resource in rounds:
             for earned in resource.points:
                 points[earned.node] += earned.points
-        backends = self._options.inner_backends
+        backends = self.options.inner_backends
         poisoned = next((name for name in backends if backends[name] == POISONING_BACKEND), None)
         relaxed = tuple(running.consortium.list_relaxed_rules())  # A policy may have been edited meanwhile.
         report = RunReport(
-            profile=self._profile.name,
-            seed=self._options.seed,
+            profile=self.profile.name,
+            seed=self.options.seed,
             poisoned_network=poisoned,
             relaxed_rules=relaxed,
             test_set=test_set.model_copy(update={"relaxed_rules": relaxed}),
@@ -166,21 +161,17 @@ class DemoRun:
 
         This is the first part of ``run``, and raises the same errors.
         """
-        if self._options.proxy:
+        if self.options.proxy:
             find_nginx()  # Fail now, not after minutes of work.
         with self._step("prepare", "Preparing the hospitals' data and the base model"):
             consortium = self._create_consortium(self._prepare_data())
-        options = self._options
+        options = self.options
         with self._step("hub", "Starting the chain, the hub and the council"):
             self.hub.start(collateral=COLLATERAL if options.money else None)
         with self._timed("networks"):
             return DeployedConsortium.start(
-                consortium, self.hub, self._hosts, self._console, options.inner_backends, options.inner
+                consortium, self.hub, self.hosts, self.console, options.inner_backends, options.inner
             )
-
-    def stop(self) -> None:
-        """Stop every daemon."""
-        self.hub.close()
 
     @contextmanager
     def _timed(self, name: str) -> Iterator[None]:
@@ -190,21 +181,21 @@ class DemoRun:
 
     @contextmanager
     def _step(self, name: str, description: str) -> Iterator[None]:
-        with self._timed(name), show_step(self._console, description):
+        with self._timed(name), show_step(self.console, description):
             yield
 
     def _prepare_data(self) -> Task:
         """Write the hospitals' records and the test set, and return the task for them."""
-        profile, folder = self._profile, self._layout.data
-        seed, cache = self._options.seed, self._options.model_cache
-        if self._options.custom_data is not None:
-            task, summary = custom_data.prepare(self._options.custom_data, cache, seed, folder)
-            self._console.print(summary, markup=False, soft_wrap=True)
+        profile, folder = self.profile, self.layout.data
+        seed, cache = self.options.seed, self.options.model_cache
+        if self.options.custom_data is not None:
+            task, summary = custom_data.prepare(self.options.custom_data, cache, seed, folder)
+            self.console.print(summary, markup=False, soft_wrap=True)
             return task
         task = Task.load(profile.draft, cache)
         if profile.name == "tiny":
             toy_data.build(seed, folder, profile.networks, profile.hospitals_per_network)
-            random_llama.write(model_folder := self._layout.folder / "random-llama")
+            random_llama.write(model_folder := self.layout.folder / "random-llama")
             model_cache.add(FolderSource(kind="folder", name=model_folder.name), cache, model_folder)
             return task
         sizes = icd10.PRIVATE_SIZES if profile.is_private else icd10.DEMO_SIZES
@@ -213,10 +204,10 @@ class DemoRun:
 
     def _create_consortium(self, draft: Task) -> Consortium:
         """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
-        layout = self._layout
+        layout = self.layout
         draft.load_kind()  # Fetches the model and imports PyTorch, which must not count against the limit.
         with within_free_memory():
-            task = BuiltTask.read(draft.build(layout.task).folder, **self._profile.terms)
+            task = BuiltTask.read(draft.build(layout.task).folder, **self.profile.terms)
         # So that the dashboard can show what left each hospital, and why a job failed.
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:
@@ -225,16 +216,14 @@ class DemoRun:
             limits = {"max_epsilon_per_task": privacy.epsilon, "max_epsilon_per_dataset": 2 * privacy.epsilon}
             policy["privacy"] = {"unit": privacy.unit, "delta": privacy.delta, **limits}
         found = find_hospitals(layout.data)
-        folders = {name: found[name] for name in self._profile.networks}
-        return Consortium.create(task, folders, layout, self._options.model_cache, policy=policy)
+        folders = {name: found[name] for name in self.profile.networks}
+        return Consortium.create(task, folders, layout, self.options.model_cache, policy=policy)
 
     def _print_privacy_spent(self) -> None:
-        files = starmap(
-            self._layout.hospital_settings, product(self._profile.networks, self._profile.hospitals)
-        )
+        files = starmap(self.layout.hospital_settings, product(self.profile.networks, self.profile.hospitals))
         budgets = [each for file in files for each in Hospital.load(file).read_privacy_budget().tasks]
         if most := max(budgets, key=lambda each: each.epsilon, default=None):
-            self._console.print(
+            self.console.print(
                 f"The {len(budgets)} hospitals each spent at most ε = {most.epsilon:.2f} "
                 f"of {most.max_epsilon:g} per {most.unit}. Their servers saw only sums."
             )
@@ -245,11 +234,11 @@ class DemoRun:
         for result in running.follow_rounds(task):
             save_round(run, result)
             is_last = len(run.rounds) == running.consortium.task.terms.rounds
-            samples = NUM_SAMPLES if is_last and self._options.custom_data is not None else 0
+            samples = NUM_SAMPLES if is_last and self.options.custom_data is not None else 0
             evaluator.add_round(self.hub.client, task, result, samples)
 
     def _add_baselines(self, consortium: Consortium, run: Run, evaluator: BackgroundEvaluator) -> Evaluation:
-        self._console.print("Training the baselines: each network alone, and centrally")
+        self.console.print("Training the baselines: each network alone, and centrally")
         add_baselines(run, replace(consortium, threads=len(os.sched_getaffinity(0))), consortium.networks)
         evaluator.add({name: run.load_adapter(name) for name in run.adapters if name != FEDERATED})
         return evaluator.wait()

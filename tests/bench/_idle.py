@@ -43,7 +43,7 @@ def run() -> Iterator[Row]:
             cores = _measure_cores(demo.hub.supervisor.processes())
             demo.hub.supervisor.check()
         finally:
-            demo.stop()
+            demo.hub.close()
     how = (
         f"CPU time of all processes over {WINDOW_S} s: chain, hub, council, and {len(NETWORKS)} nodes, "
         f"each with an NVFlare server and {profile.HOSPITALS_PER_NETWORK} sites; in millicores: "

@@ -250,7 +250,7 @@ def main(folder: Path) -> None:
                     if "security" in operation.definition.raw:
                         fuzz(operation, folder / machine / f"{machine}.toml", known)
         finally:
-            run.stop()
+            run.hub.close()
 
 
 if __name__ == "__main__":

@@ -58,7 +58,7 @@ def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> Run
         try:
             report = job.run()
         finally:
-            job.stop()
+            job.hub.close()
     assert report.verified, report.verification_error
     assert [each.phase for each in report.rounds] == ["final"]
     return report

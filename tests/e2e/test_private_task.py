@@ -37,4 +37,4 @@ def test_a_private_round_is_verified_and_its_epsilon_reaches_the_model_card(
                 lambda: f"{spent:g} | record" in demo.hub.client.model_card(model.digest), "the ε", 120
             )
         finally:
-            demo.stop()
+            demo.hub.close()

@@ -163,7 +163,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
             ended = executor.submit(_on, hosts[HUB], job.run)
             yield Run(hosts, job, layout, ended)
         finally:
-            job.stop()
+            job.hub.close()
 
 
 def test_task_completes_despite_network_partitions(run: Run) -> None:
