@@ -12,7 +12,6 @@ import numpy as np
 from collegium.system.files import atomic_write
 from deploy.consortium.partition import Partitioner, write_partition
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
-from deploy.demo.workload import MAX_BATCH_SIZE, MIN_RECORDS, Workload
 from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.records import TRAINING_FILE, count_lines
@@ -33,6 +32,51 @@ _MAX_EPOCHS = 2
 _CHAT_TOKENS = 256
 _MIN_BLOCKS = 8
 _SKEW = 0.7
+_MIN_RECORDS = 100
+
+# Token budgets with which a model of this size takes about as long as the default demo.
+_PARAMETERS = 135e6
+_TRAINING_TOKENS = 8_000
+"""Per hospital and round."""
+_HELDOUT_TOKENS = 3_000
+"""Per hospital; each voter evaluates five adapters on them."""
+_TEST_TOKENS = 20_000
+_MAX_STEPS, _MAX_BATCH_SIZE = 10, 16
+_HELDOUT_RECORDS, _TEST_RECORDS = (4, 64), (20, 300)
+"""Minimum and maximum."""
+
+
+@dataclass(frozen=True)
+class Workload:
+    """Training steps, batch size and records in a vote per hospital, and the size of the test set."""
+
+    steps: int
+    batch_size: int
+    heldout_records: int
+    test_records: int
+
+    @classmethod
+    def for_laptop(cls, parameters: int, record_tokens: float, passes_per_record: int) -> "Workload":
+        """Choose training steps, batch size and evaluation set sizes that a laptop's CPU can handle.
+
+        They follow from fixed token budgets, which shrink for models above 135 million parameters.
+
+        Args:
+            parameters: The base model's parameter count.
+            record_tokens: The mean length of a record, in tokens.
+            passes_per_record: The forward passes needed to evaluate one record.
+        """
+        records_per_token = min(1.0, _PARAMETERS / parameters) / record_tokens
+        trained_records = max(1, int(_TRAINING_TOKENS * records_per_token))
+        steps = min(_MAX_STEPS, trained_records)
+        heldout, test = (
+            min(maximum, max(minimum, int(tokens * records_per_token / passes_per_record)))
+            for tokens, (minimum, maximum) in (
+                (_HELDOUT_TOKENS, _HELDOUT_RECORDS),
+                (_TEST_TOKENS, _TEST_RECORDS),
+            )
+        )
+        return cls(steps, min(_MAX_BATCH_SIZE, trained_records // steps), heldout, test)
 
 
 @dataclass(frozen=True)
@@ -106,10 +150,10 @@ def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[
     if checked.patients:
         # Likewise, one record of each patient.
         unique = unique[np.unique(np.array(checked.patients)[unique], return_index=True)[1]]
-    if len(unique) < MIN_RECORDS:
+    if len(unique) < _MIN_RECORDS:
         raise InvalidInputError(
             f"{data.file} has {len(unique)} usable records without duplicates and repeated patients, but the "
-            f"demo needs {MIN_RECORDS}; run `collegium check` to see why records were dropped"
+            f"demo needs {_MIN_RECORDS}; run `collegium check` to see why records were dropped"
         )
     folder, labels = task.load_kind().model_folder, checked.data.labels or ()
     assert folder is not None
@@ -162,7 +206,7 @@ def _apply_workload(task: Task, workload: Workload, model: Path, min_records: in
     adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
     # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
     # A draft's lower rate for free text would learn nothing in so few steps.
-    rate = recommend_learning_rate(model) * math.sqrt(workload.batch_size / MAX_BATCH_SIZE)
+    rate = recommend_learning_rate(model) * math.sqrt(workload.batch_size / _MAX_BATCH_SIZE)
     # Baselines get all epochs, so ask only for those that the smallest hospital needs to take all its steps.
     epochs = min(_MAX_EPOCHS, (workload.steps + 1) * workload.batch_size / min_records)
     return task.update(

@@ -34,23 +34,12 @@ SPECIALTIES = (
 
 _MAX_DESCRIPTION_CHARS = 50
 CODES_PER_LETTER = 260
-
-
-@dataclass(frozen=True)
-class SplitSizes:
-    """The number of records in each split."""
-
-    train_records: int = 400
-    """Per hospital."""
-    heldout_records: int = 48
-    """Per hospital."""
-    test_records: int = 300
-    specialty_share: float = 0.7
-    """The fraction of a network's records that comes from its specialty."""
-
-
-DEMO_SIZES = SplitSizes()
-PRIVATE_SIZES = SplitSizes(train_records=250, heldout_records=48)
+_TEST_RECORDS = 300
+_SPECIALTY_SHARE = 0.7
+"""The fraction of a network's records that comes from its specialty."""
+TRAIN_RECORDS, _HELDOUT_RECORDS = 400, 48
+"""Per hospital."""
+PRIVATE_TRAIN_RECORDS = 250
 """About as many records per network, for the three hospitals that secure aggregation needs."""
 
 
@@ -68,7 +57,7 @@ def build(
     folder: Path,
     network_names: Sequence[str],
     hospitals_per_network: int,
-    sizes: SplitSizes = DEMO_SIZES,
+    train_records: int = TRAIN_RECORDS,
 ) -> None:
     """Sample ICD-10 code descriptions, and write the test set and each hospital's records as JSONL files.
 
@@ -80,7 +69,7 @@ def build(
         folder: Receives the files.
         network_names: One name for each specialty.
         hospitals_per_network: The number of hospitals in each network.
-        sizes: The number of records in each split.
+        train_records: The number of training records at each hospital.
 
     Raises:
         ValueError: The numbers of networks and specialties differ, or there are not enough codes.
@@ -90,17 +79,18 @@ def build(
     rng = random.Random(seed)
     pools = {letter: _shuffled(codes, rng) for letter, codes in list_codes().items()}
     pools = {letter: pool[:CODES_PER_LETTER] for letter, pool in pools.items()}
-    test = _take(pools, _even_counts(sizes.test_records, LETTERS))
+    test = _take(pools, _even_counts(_TEST_RECORDS, LETTERS))
     folder.mkdir(parents=True, exist_ok=True)
     write_records(folder / "test.jsonl", _shuffled(test, rng))
+    records = hospitals_per_network * (train_records + _HELDOUT_RECORDS)
     for name, specialty in zip(network_names, SPECIALTIES, strict=True):
-        records_taken = _draw_network_records(pools, specialty, hospitals_per_network, sizes, rng)
+        records_taken = _draw_network_records(pools, specialty, records, rng)
         for number in range(hospitals_per_network):
             hospital = folder / name / f"hospital-{number + 1}"
             hospital.mkdir(parents=True, exist_ok=True)
             # The records are ordered by letter, so every k-th, whatever the k, is a stratified sample.
             of_hospital = records_taken[number::hospitals_per_network]
-            heldout, train = _split_evenly(of_hospital, sizes.heldout_records)
+            heldout, train = _split_evenly(of_hospital, _HELDOUT_RECORDS)
             write_records(hospital / "train.jsonl", _shuffled(train, rng))
             write_records(hospital / "heldout.jsonl", _shuffled(heldout, rng))
     unused = (f"{code.text}\n" for pool in pools.values() for code in pool)
@@ -108,11 +98,10 @@ def build(
 
 
 def _draw_network_records(
-    pools: dict[str, list[Code]], specialty: str, hospitals: int, sizes: SplitSizes, rng: random.Random
+    pools: dict[str, list[Code]], specialty: str, records: int, rng: random.Random
 ) -> list[Code]:
     """Take one network's records out of the pools, ordered by letter."""
-    records = hospitals * (sizes.train_records + sizes.heldout_records)
-    own = round(records * sizes.specialty_share)
+    own = round(records * _SPECIALTY_SHARE)
     others = [letter for letter in LETTERS if letter not in specialty]
     # Shuffle, so that the letters that get one extra record are not always the first ones.
     rng.shuffle(others)

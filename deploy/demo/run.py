@@ -198,8 +198,8 @@ class DemoRun:
             random_llama.write(model_folder := self.layout.folder / "random-llama")
             model_cache.add(FolderSource(kind="folder", name=model_folder.name), cache, model_folder)
             return task
-        sizes = icd10.PRIVATE_SIZES if profile.is_private else icd10.DEMO_SIZES
-        icd10.build(seed, folder, profile.networks, profile.hospitals_per_network, sizes)
+        records = icd10.PRIVATE_TRAIN_RECORDS if profile.is_private else icd10.TRAIN_RECORDS
+        icd10.build(seed, folder, profile.networks, profile.hospitals_per_network, records)
         return task.update(public_texts=str(folder / icd10.PUBLIC_TEXTS_FILE)) if profile.is_private else task
 
     def _create_consortium(self, draft: Task) -> Consortium:

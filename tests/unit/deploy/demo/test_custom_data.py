@@ -3,8 +3,7 @@
 import json
 from pathlib import Path
 
-from deploy.demo.custom_data import SampledRows
-from deploy.demo.workload import Workload
+from deploy.demo.custom_data import SampledRows, Workload
 
 PARAMETERS = 135_000_000
 

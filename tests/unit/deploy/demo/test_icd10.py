@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from deploy.demo.icd10 import LETTERS, SPECIALTIES, SplitSizes, build
+from deploy.demo.icd10 import LETTERS, SPECIALTIES, build
 
 NAMES = ("one", "two", "three", "four")
-SIZES = SplitSizes(train_records=40, heldout_records=20, test_records=54)
 
 
 def records(file: Path) -> list[tuple[str, str]]:
@@ -19,20 +18,21 @@ def records(file: Path) -> list[tuple[str, str]]:
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("icd10")
-    build(1, folder, NAMES, 2, SIZES)
+    build(1, folder, NAMES, 2)
     return folder
 
 
 def test_splits_have_the_requested_sizes_and_are_disjoint(folder: Path) -> None:
     files = sorted(folder.rglob("*.jsonl"))
     sizes = Counter(len(records(file)) for file in files)
-    assert sizes == {40: 8, 20: 8, 54: 1}
+    assert sizes == {400: 8, 48: 8, 300: 1}
     texts = [text for file in files for text, _ in records(file)]
     assert len(set(texts)) == len(texts)
 
 
 def test_the_test_codes_are_stratified(folder: Path) -> None:
-    assert Counter(label for _, label in records(folder / "test.jsonl")) == dict.fromkeys(LETTERS, 3)
+    counts = Counter(label for _, label in records(folder / "test.jsonl"))
+    assert {counts[letter] for letter in LETTERS} == {16, 17}
 
 
 def test_seven_tenths_of_a_network_are_its_specialty(folder: Path) -> None:
@@ -46,12 +46,12 @@ def test_seven_tenths_of_a_network_are_its_specialty(folder: Path) -> None:
 def test_held_out_records_are_spread_like_the_training_records(folder: Path) -> None:
     for name, specialty in zip(NAMES, SPECIALTIES, strict=True):
         heldout = [label for file in folder.glob(f"{name}/*/heldout.jsonl") for _, label in records(file)]
-        assert abs(sum(label in specialty for label in heldout) - 28) <= 2
+        assert abs(sum(label in specialty for label in heldout) - 0.7 * len(heldout)) <= 0.05 * len(heldout)
 
 
 def test_output_depends_only_on_the_seed(folder: Path, tmp_path: Path) -> None:
-    build(1, tmp_path / "same", NAMES, 2, SIZES)
-    build(2, tmp_path / "other", NAMES, 2, SIZES)
+    build(1, tmp_path / "same", NAMES, 2)
+    build(2, tmp_path / "other", NAMES, 2)
     for file in folder.rglob("*.jsonl"):
         path = file.relative_to(folder)
         assert (
@@ -63,6 +63,6 @@ def test_output_depends_only_on_the_seed(folder: Path, tmp_path: Path) -> None:
 
 def test_a_network_without_a_specialty_and_too_many_records_are_refused(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match=r"4 specialties\D*3"):
-        build(1, tmp_path, NAMES[:3], 2, SIZES)
+        build(1, tmp_path, NAMES[:3], 2)
     with pytest.raises(ValueError, match="not enough"):
-        build(1, tmp_path, NAMES, 2, SplitSizes(train_records=4000))
+        build(1, tmp_path, NAMES, 2, train_records=4000)
