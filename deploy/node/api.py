@@ -22,8 +22,6 @@ from collegium.machine.api.routing import (
     ContextDep,
     SmallFile,
     create_routers,
-    paginate,
-    select_page,
 )
 from collegium.machine.api.store import ApiStore, Job
 from collegium.machine.errors import ConflictError, NotFoundError
@@ -112,7 +110,7 @@ def run_doctor(node: NodeDep, context: ContextDep, task: TaskQuery = None) -> Jo
 @read.get("/v1/hospitals")
 def list_hospitals(node: NodeDep, paging: PagingDep) -> ListPage[HospitalSummary]:
     """List the network's hospitals."""
-    return paginate("hospitals", node.read_overview().hospitals, paging)
+    return paging.by_position(node.read_overview().hospitals)
 
 
 @policy.put("/v1/hospitals/{name}", status_code=HTTPStatus.NO_CONTENT)
@@ -151,8 +149,8 @@ def remove_hospital(name: NamePath, node: NodeDep) -> None:
 @read.get("/v1/tasks")
 def list_tasks(node: NodeDep, paging: PagingDep) -> ListPage[TaskSummary]:
     """List the tasks on chain, with the network's points."""
-    indexes, cursor = select_page("tasks", node.count_tasks(), paging)
-    return ListPage(items=tuple(node.read_task(index + 1) for index in indexes), next_cursor=cursor)
+    indexes = paging.select_indexes(node.count_tasks())
+    return paging.respond(indexes.map(lambda index: node.read_task(index + 1)))
 
 
 @read.get("/v1/tasks/{task}")

@@ -1,12 +1,11 @@
 """REST endpoints for searching and checking the audit log."""
 
-from hashlib import sha256
 from http import HTTPStatus
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.audit import AuditStateResponse
 from contracts.api.base import ListPage
 from contracts.audit.log import AuditOutcome, AuditRow
@@ -55,9 +54,8 @@ def list_audit_rows(
     filters = AuditFilter(
         principal, role, operation, outcome, task, node, since, until, text, is_newest_first=first == "newest"
     )
-    listing = Listing(f"audit rows {_short_digest(filters)}", (int,))
     with services.database.read() as unit:
-        return listing.to_response(search_log(unit, paging.after(listing), paging.limit, filters))
+        return paging.respond(search_log(unit, paging.after(int), paging.limit, filters))
 
 
 @router.get("/state")
@@ -73,8 +71,3 @@ def get_audit_state(services: ServicesDep, _: Caller) -> AuditStateResponse:
 def verify_audit_log(services: ServicesDep, _: Caller) -> AuditStateResponse:
     """Restart the hub's check of its audit log for tampering, from the first row."""
     return services[AuditSelfCheck].restart()
-
-
-def _short_digest(filters: AuditFilter) -> str:
-    """Return a short hash of a filter, for use in cursors."""
-    return sha256(repr(filters).encode()).hexdigest()[:16]

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.identity.sessions import SessionService
@@ -15,7 +15,6 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(tags=["sessions"], route_class=AuthenticatedRoute)
 
-_SESSIONS = Listing("sessions", (int,))
 
 SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's number, as listed")]
 
@@ -23,7 +22,7 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 @router.get("/v1/sessions")
 def list_sessions(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[SessionResponse]:
     """List the open dashboard sessions."""
-    return _SESSIONS.to_response(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
+    return paging.respond(services[SessionService].list(paging.after(int), paging.limit))
 
 
 @router.delete("/v1/sessions/{session}", status_code=HTTPStatus.NO_CONTENT)

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.identity import TokenResponse, TokenSecretResponse
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
@@ -15,7 +15,6 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=AuthenticatedRoute)
 
-_TOKENS = Listing("tokens", (int,))
 _SECRET = [Depends(mark_no_store)]
 
 TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's number, as listed")]
@@ -24,7 +23,7 @@ TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's num
 @router.get("")
 def list_tokens(services: ServicesDep, caller: Caller, paging: PagingDep) -> ListPage[TokenResponse]:
     """List API tokens, oldest first. Operators see only their own node's."""
-    return _TOKENS.to_response(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
+    return paging.respond(services[TokenService].list(caller, paging.after(int), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.identity import TicketResponse, UserResponse
 from orchestrator.identity.users import UserCreateRequest, UserService
@@ -15,14 +15,13 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/users", tags=["users"], route_class=AuthenticatedRoute)
 
-_USERS = Listing("users", (int,))
 Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as listed")]
 
 
 @router.get("")
 def list_users(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[UserResponse]:
     """List passkey users, and everyone who has used single sign-on, oldest first."""
-    return _USERS.to_response(services[UserService].list(paging.after(_USERS), paging.limit))
+    return paging.respond(services[UserService].list(paging.after(int), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, responses={404: {}})

@@ -7,7 +7,7 @@ from fastapi import APIRouter
 from pydantic import Field, model_validator
 
 from collegium.web.keyset import Page
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage, Name, NonNegativeInt, StrictInteger
 from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.digests import Digest
@@ -96,8 +96,7 @@ def list_task_evaluations(
 
     Results for subsets of the records, such as a specialty, are in the model card.
     """
-    listing = Listing(f"evaluations of {task}", (int, str))
     with services.database.read() as unit:
-        found = unit[EvaluationRepository].list_for_task(task, paging.after(listing), paging.limit + 1)
+        found = unit[EvaluationRepository].list_for_task(task, paging.after(int, str), paging.limit + 1)
     page = Page.from_rows(found, paging.limit, lambda record: (record.round, record.name))
-    return listing.to_response(page.map(EvaluationResponse.model_validate))
+    return paging.respond(page.map(EvaluationResponse.model_validate))

@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 from fastapi.responses import PlainTextResponse
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import ModelCardResponse, ModelResponse
@@ -32,9 +32,8 @@ def list_models(
 
     Voided and forged models, and those built on them, are left out.
     """
-    listing = Listing(f"models of {task}", (int, int))
     with services.database.read() as unit:
-        return listing.to_response(list_newest_models(unit, task, paging.after(listing), paging.limit))
+        return paging.respond(list_newest_models(unit, task, paging.after(int, int), paging.limit))
 
 
 @router.get("/compare")

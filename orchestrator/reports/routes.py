@@ -5,7 +5,7 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.overview import OverviewResponse
 from contracts.api.processing_record import ProcessingRecordResponse
@@ -76,13 +76,12 @@ def list_progress(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ProgressResponse]:
     """List the progress and estimated time left of each network that is currently working on a round."""
-    listing = Listing(f"progress of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         require_round(unit, task, round_number)
         after = max(0, round_number - 1 - EARLIER_ROUNDS)
         rounds = unit[ProjectionRepository].rounds_after(task, after, round_number - after)
         found = load_progress(unit, rounds, services.clock.now_unix_s())
-    return paging.paginate(listing, found, lambda each: (each.node.lower(),))
+    return paging.by_key(found, lambda each: each.node.lower(), str)
 
 
 def stream_download(

@@ -6,7 +6,7 @@ from operator import attrgetter
 from fastapi import APIRouter
 
 from collegium.web.keyset import Page
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -28,12 +28,11 @@ def list_points(
     node: NodeInQuery = None,
 ) -> ListPage[PointsResponse]:
     """List the reward points for training and voting by task, round and node, in thousandths of a point."""
-    listing = Listing(f"points of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.database.read() as unit:
         found = unit[ProjectionRepository].results(
-            "points", paging.after(listing) or (), paging.limit + 1, task, node
+            "points", paging.after(int, int, str) or (), paging.limit + 1, task, node
         )
-    return listing.to_response(Page.from_rows(found, paging.limit, _sort_key).map(PointsResponse.from_source))
+    return paging.respond(Page.from_rows(found, paging.limit, _sort_key).map(PointsResponse.from_source))
 
 
 @router.get("/faults")
@@ -48,11 +47,10 @@ def list_faults(
 
     A fault is a node's failure in a round: a missing message, an unrevealed vote or a broken file.
     """
-    listing = Listing(f"faults of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.database.read() as unit:
         found = unit[ProjectionRepository].results(
-            "fault", paging.after(listing) or (), paging.limit + 1, task, node
+            "fault", paging.after(int, int, str) or (), paging.limit + 1, task, node
         )
-        return listing.to_response(
+        return paging.respond(
             Page.from_rows(found, paging.limit, _sort_key).map(partial(build_fault_response, unit))
         )

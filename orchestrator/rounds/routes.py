@@ -6,7 +6,7 @@ from fastapi import APIRouter, Depends, Response
 
 from collegium.web.keyset import Page
 from collegium.web.media_types import json_response
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.models import ReportResponse
 from contracts.api.rounds import GrantResponse, RoundResponse
@@ -34,14 +34,12 @@ def list_rounds(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[RoundResponse]:
     """List a task's rounds, by number."""
-    listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MAX_ROUNDS)
+    limit = min(paging.limit, MAX_ROUNDS)
     with services.database.read() as unit:
-        found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
+        found = unit[ProjectionRepository].rounds_after(task, paging.number(), limit + 1)
         require_task(unit, task)
         page = Page.from_rows(found, limit, lambda state: (state.round,))
-        return listing.to_response(
-            Page(build_round_responses(unit, page.items, services.clock), page.next_key)
-        )
+        return paging.respond(Page(build_round_responses(unit, page.items, services.clock), page.next_key))
 
 
 @router.get("/{round_number}", response_model=RoundResponse)
@@ -57,7 +55,6 @@ def list_reports(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ReportResponse]:
     """List the training reports of the proposals that have been revealed in a round, by node address."""
-    listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
         spec_digest = require_task(unit, task).terms.spec_digest
@@ -72,7 +69,7 @@ def list_reports(
         )
         for each in state.proposals
     )
-    return paging.paginate(listing, found, lambda report: (report.node.lower(),))
+    return paging.by_key(found, lambda report: report.node.lower(), str)
 
 
 class GrantCreateRequest(Body):

@@ -5,7 +5,7 @@ from http import HTTPStatus
 from fastapi import APIRouter, Response
 
 from collegium.web.keyset import Page
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import entity_tag
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
@@ -29,16 +29,14 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)
 
-_TASKS = Listing("tasks", (int,))
-
 
 @router.get("")
 def list_tasks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[TaskResponse]:
     """List all tasks, by number."""
     with services.database.read() as unit:
-        found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
+        found = unit[ProjectionRepository].tasks(paging.number(), paging.limit + 1)
         views = build_task_responses(unit, found)
-    return _TASKS.to_response(Page.from_rows(views, paging.limit, lambda view: (view.task,)))
+    return paging.respond(Page.from_rows(views, paging.limit, lambda view: (view.task,)))
 
 
 @router.get("/{task}")
@@ -55,10 +53,9 @@ def list_improvements(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ImprovementResponse]:
     """List how much each finalized or rejected round lowered the validation loss, as reported by voters."""
-    listing = Listing(f"improvements of {task}", (int,))
     with services.database.read() as unit:
         found = build_improvement_responses(require_task(unit, task))
-    return paging.paginate(listing, found, lambda each: (each.round,))
+    return paging.by_key(found, lambda each: each.round, int)
 
 
 @router.get("/{task}/approvals")
@@ -66,7 +63,6 @@ def list_approvals(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ApprovalResponse]:
     """List a task's current on-chain approvals, by node."""
-    listing = Listing(f"approvals of {task}", (str,))
     with services.database.read() as unit:
         state, names = require_task(unit, task), unit[NameRepository].names()
         newest = unit[ProjectionRepository].approvals(task)
@@ -77,7 +73,7 @@ def list_approvals(
         )
         for each in (newest[node] for node in state.approved)
     )
-    return paging.paginate(listing, views, lambda view: (view.node.lower(),))
+    return paging.by_key(views, lambda view: view.node.lower(), str)
 
 
 @router.post("/{task}/approvals", status_code=HTTPStatus.ACCEPTED)

@@ -6,7 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 from pydantic import ConfigDict, Field
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecretResponse
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -19,8 +19,6 @@ router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=Authent
 
 WebhookInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the webhook's number")]
 DeliveryInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the delivery's number")]
-
-_WEBHOOKS = Listing("webhooks", (int,))
 
 
 class WebhookRequest(Body):
@@ -44,8 +42,8 @@ def create_webhook(request: WebhookRequest, services: ServicesDep, caller: Calle
 @router.get("")
 def list_webhooks(services: ServicesDep, caller: Caller, paging: PagingDep) -> ListPage[WebhookResponse]:
     """List webhooks. Operators see only their own network's."""
-    page = services[WebhookService].list(caller, paging.after(_WEBHOOKS), paging.limit)
-    return _WEBHOOKS.to_response(page.map(WebhookResponse.model_validate))
+    page = services[WebhookService].list(caller, paging.after(int), paging.limit)
+    return paging.respond(page.map(WebhookResponse.model_validate))
 
 
 @router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
@@ -65,9 +63,8 @@ def list_deliveries(
     webhook: WebhookInPath, services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[DeliveryResponse]:
     """List a webhook's deliveries, newest first."""
-    listing = Listing(f"deliveries of {webhook}", (int,))
-    page = services[WebhookService].deliveries(caller, webhook, paging.after(listing), paging.limit)
-    return listing.to_response(page.map(DeliveryResponse.model_validate))
+    page = services[WebhookService].deliveries(caller, webhook, paging.after(int), paging.limit)
+    return paging.respond(page.map(DeliveryResponse.model_validate))
 
 
 @router.post("/{webhook}/deliveries/{delivery}/replay", status_code=HTTPStatus.ACCEPTED)

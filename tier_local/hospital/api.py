@@ -30,7 +30,6 @@ from collegium.machine.api.routing import (
     ContextDep,
     SmallFile,
     create_routers,
-    paginate,
 )
 from collegium.machine.api.store import Job
 from collegium.machine.errors import NotFoundError
@@ -157,7 +156,7 @@ def resume(hospital: HospitalDep) -> HospitalStatus:
 @read.get("/v1/tasks")
 def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[TaskSummary]:
     """List the offered and the approved tasks."""
-    return paginate("tasks", hospital.list_tasks(), paging)
+    return paging.by_position(hospital.list_tasks())
 
 
 @read.get("/v1/tasks/{digest}")
@@ -259,7 +258,7 @@ def download_export(digest: DigestPath, hospital: HospitalDep) -> Response:
 @read.get("/v1/plugins")
 def list_plugins(hospital: HospitalDep, paging: PagingDep) -> ListPage[PluginSummary]:
     """List the approved plugins."""
-    return paginate("plugins", hospital.list_plugins(), paging)
+    return paging.by_position(hospital.list_plugins())
 
 
 @operate.post("/v1/plugin-reviews", openapi_extra=FILE_BODY)
@@ -284,7 +283,7 @@ def revoke_plugin(digest: Digest, hospital: HospitalDep) -> None:
 @read.get("/v1/datasets")
 def list_datasets(hospital: HospitalDep, paging: PagingDep) -> ListPage[DatasetSummary]:
     """List the registered data sets, and the approved tasks that use each."""
-    return paginate("datasets", hospital.list_datasets(), paging)
+    return paging.by_position(hospital.list_datasets())
 
 
 @operate.delete("/v1/datasets/{name}", status_code=HTTPStatus.NO_CONTENT)
@@ -337,7 +336,7 @@ def change_policy(
 def list_egress(hospital: HospitalDep, paging: PagingDep) -> ListPage[EgressRow]:
     """List the size and digest of everything that left the hospital, after verifying the log's hash chain."""
     with lock_egress_log(hospital.settings.state_folder) as log:
-        return paginate("egress", log.rows, paging)
+        return paging.by_position(log.rows)
 
 
 @read.get("/v1/privacy")

@@ -21,7 +21,7 @@ from pydantic import BaseModel
 import collegium
 from collegium.cli.output import CommandError
 from collegium.machine.api.jobs import JobRunner
-from collegium.machine.api.routing import ContextDep, create_routers, paginate
+from collegium.machine.api.routing import ContextDep, create_routers
 from collegium.machine.api.store import ApiStore, AuditEvent, Job, NewToken, Token, TokenRequest
 from collegium.machine.errors import translate_errors
 from collegium.system.api_settings import ApiSettings
@@ -189,13 +189,13 @@ def get_metrics(context: ContextDep) -> Response:
 @read.get("/v1/audit")
 def list_audit_events(context: ContextDep, paging: PagingDep) -> ListPage[AuditEvent]:
     """List the changes that were attempted through this API, oldest first."""
-    return paginate("audit", context.store.list_events(), paging)
+    return paging.by_position(context.store.list_events())
 
 
 @operate.get("/v1/jobs")
 def list_jobs(context: ContextDep, paging: PagingDep) -> ListPage[Job]:
     """List the jobs, oldest first."""
-    return paginate("jobs", context.store.list_jobs(), paging)
+    return paging.by_position(context.store.list_jobs())
 
 
 @operate.get("/v1/jobs/{job_id}")
@@ -216,7 +216,7 @@ async def get_job(
 @policy.get("/v1/tokens")
 def list_tokens(context: ContextDep, paging: PagingDep) -> ListPage[Token]:
     """List the tokens, without their secrets."""
-    return paginate("tokens", context.store.list_tokens(), paging)
+    return paging.by_position(context.store.list_tokens())
 
 
 @policy.post("/v1/tokens", status_code=HTTPStatus.CREATED)

@@ -1,6 +1,6 @@
 """Routes that check a token's scope, audit every change, and follow the hub's HTTP conventions."""
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -17,10 +17,8 @@ from collegium.machine.api.store import ApiStore, Job, Scope, Token
 from collegium.machine.errors import translate_errors
 from collegium.web.errors import NotAllowedError, UnauthenticatedError, UnprocessableError
 from collegium.web.media_types import JsonRoute
-from collegium.web.pagination import Listing, Paging
 from collegium.web.preconditions import apply_etag
 from collegium.web.problems import Problem, problem_response, to_problem_response
-from contracts.api.base import Item, ListPage
 from contracts.sanitize import sanitize_excerpt
 
 _BINARY = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
@@ -142,17 +140,3 @@ async def _read_body(request: Request) -> bytes:
 
 SmallFile = Annotated[bytes, Depends(_read_body)]
 """A request's raw body, of at most 1 MiB."""
-
-
-def select_page(name: str, total: int, paging: Paging) -> tuple[range, str | None]:
-    """Return the indexes of one page of the list `name`, and the cursor of the next page."""
-    listing = Listing(name, (int,))
-    start = paging.number(listing)
-    stop = min(total, start + paging.limit)
-    return range(start, stop), listing.cursor((stop,) if stop < total else None)
-
-
-def paginate(name: str, items: Sequence[Item], paging: Paging) -> ListPage[Item]:
-    """Return one page of the list `name`."""
-    indexes, cursor = select_page(name, len(items), paging)
-    return ListPage(items=tuple(items[index] for index in indexes), next_cursor=cursor)

@@ -6,7 +6,7 @@ from fastapi import APIRouter, Path, Query
 
 from collegium.web.errors import NotFoundError
 from collegium.web.keyset import NEWEST
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
@@ -29,11 +29,10 @@ def list_intents(
     task: TaskInQuery = None,
 ) -> ListPage[IntentResponse]:
     """List the hub's contract calls, newest first, optionally filtered by status or task."""
-    listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
-    before = paging.number(listing, NEWEST)
+    before = paging.number(NEWEST)
     with services.database.read() as unit:
         page = unit[OutboxRepository].newest_before(before, paging.limit, status=status, task=task)
-    return listing.to_response(page.map(build_intent_response))
+    return paging.respond(page.map(build_intent_response))
 
 
 @router.get("/{intent}")

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import ExpectedVersions
 from contracts.api.base import ListPage, Name
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
@@ -66,11 +66,8 @@ def list_actions(
     services: ServicesDep, _: Caller, paging: PagingDep, status: StatusInQuery = None
 ) -> ListPage[GovernanceActionResponse]:
     """List governance actions, newest first."""
-    listing = Listing(f"{status or 'all'} actions", (int,))
     with services.database.read() as unit:
-        return listing.to_response(
-            load_actions(unit, services.clock, paging.after(listing), paging.limit, status)
-        )
+        return paging.respond(load_actions(unit, services.clock, paging.after(int), paging.limit, status))
 
 
 @router.post("/governance-actions", status_code=HTTPStatus.ACCEPTED)

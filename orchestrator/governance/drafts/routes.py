@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Path
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
@@ -21,7 +21,6 @@ from orchestrator.web.services import ServicesDep
 router = APIRouter(prefix="/v1", tags=["tasks"], route_class=AuthenticatedRoute)
 
 TaskTemplateInPath = Annotated[Digest, Path(description="the digest of the template's spec")]
-_TASK_TEMPLATES = Listing("task_templates", (str,))
 
 
 @router.get("/task-templates")
@@ -31,7 +30,7 @@ def list_task_templates(
     """List the task templates that a draft can use, by digest."""
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
-    return paging.paginate(_TASK_TEMPLATES, task_templates, lambda each: (each.task_template,))
+    return paging.by_key(task_templates, lambda each: each.task_template, str)
 
 
 @router.put("/task-templates/{digest}")

@@ -6,7 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 from pydantic import Field
 
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage, StrictInteger
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
 from contracts.protocol.messages import Enrolment, NetworkName, Signature
@@ -20,7 +20,6 @@ router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=Auth
 open_router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=OpenRoute)
 """Needs no API token: the invite in the request body is the credential."""
 
-_ENROLMENTS = Listing("enrolments", (int,))
 
 EnrolmentInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the enrolment's number at this hub")]
 
@@ -71,7 +70,7 @@ def invite_network(request: InviteRequest, services: ServicesDep, caller: Caller
 @router.get("")
 def list_enrolments(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[EnrolmentResponse]:
     """List all enrolments, oldest first."""
-    return _ENROLMENTS.to_response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
+    return paging.respond(services[EnrolmentService].list(paging.after(int), paging.limit))
 
 
 @router.get("/{enrolment}")

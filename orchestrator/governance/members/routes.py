@@ -7,7 +7,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from collegium.web.keyset import Page
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage, Name, StrictInteger
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.ledger import IntentResponse
@@ -32,8 +32,6 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=AuthenticatedRoute)
 
-_NODES = Listing("nodes", (str,))
-
 
 class NodeRequest(Body):
     """A node to admit. Networks with the same owner share a `group`."""
@@ -54,14 +52,14 @@ class SignatureCheckRequest(Body):
 @router.get("")
 def list_nodes(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[NodeResponse]:
     """List all nodes that were ever admitted, by address."""
-    (after,) = paging.after(_NODES) or ("",)
+    (after,) = paging.after(str) or ("",)
     with services.database.read() as unit:
         chain, names = unit[ProjectionRepository], unit[NameRepository].names()
         views = [
             NodeResponse.from_source(each, final=chain.is_final(each), name=names.get(each.node))
             for each in chain.nodes(str(after), paging.limit + 1)
         ]
-    return _NODES.to_response(Page.from_rows(views, paging.limit, lambda view: (view.node,)))
+    return paging.respond(Page.from_rows(views, paging.limit, lambda view: (view.node,)))
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)

@@ -8,7 +8,7 @@ from fastapi import APIRouter, Path, Response
 from sqlalchemy import select
 
 from collegium.web.errors import NotFoundError
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, Name
 from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
@@ -68,10 +68,9 @@ def list_egress(
 
     Operators can read only their own network.
     """
-    listing = Listing(f"egress of {node}", (str,))
     with _read_network(services, caller, node) as unit:
         found = load_egress(unit, node)
-    return paging.paginate(listing, found, lambda each: (each.site,))
+    return paging.by_key(found, lambda each: each.site, str)
 
 
 @router.put("/sites/{site}/egress")
@@ -116,8 +115,7 @@ def list_policies(
     node: NodeInPath, services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[PolicyResponse]:
     """List all versions of a network's policy, oldest first."""
-    listing = Listing(f"policies of {node}", (int,))
-    query, after = select(PolicyVersion).filter_by(node=node), paging.after(listing)
+    query, after = select(PolicyVersion).filter_by(node=node), paging.after(int)
     with _read_network(services, caller, node) as unit:
         page = unit.page(query, PolicyVersion.version, after, paging.limit)
-    return listing.to_response(page.map(PolicyResponse.model_validate))
+    return paging.respond(page.map(PolicyResponse.model_validate))

@@ -8,7 +8,7 @@ from pydantic import Field, model_validator
 from sqlalchemy import select
 
 from collegium.web.keyset import Page
-from collegium.web.pagination import Listing, PagingDep
+from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage, NonNegativeInt, StrictInteger
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.withdrawals import Remedy, WithdrawalResponse
@@ -26,7 +26,6 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["withdrawals"], route_class=AuthenticatedRoute)
 
-_WITHDRAWALS = Listing("withdrawals", (int,))
 _InPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the withdrawal's number")]
 _Positive = Annotated[NonNegativeInt, Field(ge=1)]
 
@@ -70,10 +69,8 @@ def list_withdrawals(
     """List reports that patients withdrew consent, oldest first. Operators see only their own network's."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.database.read() as unit:
-        rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
-        return _WITHDRAWALS.to_response(
-            Page(tuple(build_withdrawal_responses(unit, rows.items)), rows.next_key)
-        )
+        rows = unit.page(query, Withdrawal.id, paging.after(int), paging.limit)
+        return paging.respond(Page(tuple(build_withdrawal_responses(unit, rows.items)), rows.next_key))
 
 
 @router.get("/withdrawals/{withdrawal}")

@@ -15,12 +15,11 @@ from sqlalchemy import delete
 from sqlalchemy.exc import IntegrityError
 
 from collegium.web.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
-from collegium.web.pagination import Listing
+from collegium.web.pagination import Paging, derive_list_id
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from orchestrator.audit.queries import AuditFilter, AuditRepository
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_repeat_summaries
-from orchestrator.audit.routes import _short_digest
 from orchestrator.audit.service import mask_digest
 from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
@@ -250,7 +249,7 @@ def test_search_scans_a_limited_number_of_rows_per_page(rig: Rig, monkeypatch: p
         pages.append([item["number"] for item in page["items"]])
         cursor = page["next_cursor"]
     assert pages == [[], [], [23]]
-    beyond = Listing(f"audit rows {_short_digest(AuditFilter())}", (int,)).cursor(((1 << 63) - 1,))
+    beyond = Paging(derive_list_id("/v1/audit", {}), 1, None).encode_cursor(((1 << 63) - 1,))
     assert rig.get(f"/v1/audit?cursor={beyond}") == {"items": [], "next_cursor": None}
 
 

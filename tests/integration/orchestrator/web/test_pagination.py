@@ -10,7 +10,7 @@ import pytest
 from eth_utils.address import to_checksum_address
 from sqlalchemy import select
 
-from collegium.web.pagination import MAX_ITEMS
+from collegium.web.pagination import MAX_ITEMS, derive_list_id
 from contracts.audit.log import AuditEntry
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
@@ -215,7 +215,8 @@ def encoded(value: Any) -> str:
     return base64.urlsafe_b64encode(text).rstrip(b"=").decode()
 
 
-NODES_CURSOR = encoded(["nodes", "0x" + "00" * 20])
+NODES, TASKS = derive_list_id("/v1/nodes", {}), derive_list_id("/v1/tasks", {})
+NODES_CURSOR = encoded([NODES, "0x" + "00" * 20])
 HOSTILE = (
     "",
     "x",
@@ -232,27 +233,27 @@ HOSTILE = (
     encoded(None),
     encoded({"a": 1}),
     encoded([]),
-    encoded(["tasks"]),
-    encoded(["tasks", 1, 2]),
-    encoded(["tasks", "1"]),
-    encoded(["tasks", -1]),
-    encoded(["tasks", 1.0]),
-    encoded(["tasks", True]),
-    encoded(["tasks", None]),
-    encoded(["tasks", 1 << 63]),
-    encoded(["tasks", [1]]),
+    encoded([TASKS]),
+    encoded([TASKS, 1, 2]),
+    encoded([TASKS, "1"]),
+    encoded([TASKS, -1]),
+    encoded([TASKS, 1.0]),
+    encoded([TASKS, True]),
+    encoded([TASKS, None]),
+    encoded([TASKS, 1 << 63]),
+    encoded([TASKS, [1]]),
     NODES_CURSOR,
-    encoded(["nodes", 1]),
-    encoded(["nodes", "a\u0000b"]),
-    encoded(["nodes", "\ud800"]),
-    encoded(["nodes", "x" * 101]),
-    encoded(["rounds of 2", 1]),
-    encoded(b'["tasks", 1]'),
-    encoded(b'["tasks",1e0]'),
-    encoded(b'["tasks",NaN]'),
-    encoded(["tasks", 1]) + "=",
-    encoded(["tasks", 1]) + "\n",
-    encoded(["tasks", 2, 0, "' OR 1=1 --"]) + "A",
+    encoded([NODES, 1]),
+    encoded([NODES, "a\u0000b"]),
+    encoded([NODES, "\ud800"]),
+    encoded([NODES, "x" * 101]),
+    encoded([derive_list_id("/v1/tasks/2/rounds", {}), 1]),
+    encoded(f'["{TASKS}", 1]'.encode()),
+    encoded(f'["{TASKS}",1e0]'.encode()),
+    encoded(f'["{TASKS}",NaN]'.encode()),
+    encoded([TASKS, 1]) + "=",
+    encoded([TASKS, 1]) + "\n",
+    encoded([TASKS, 2, 0, "' OR 1=1 --"]) + "A",
 )
 
 
