@@ -61,7 +61,7 @@ from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
 from orchestrator.web.access.concurrency_limiter import THREADS
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.header_limits import HeaderLimitMiddleware
 from orchestrator.web.timeouts import TimeoutMiddleware
 from orchestrator.webhooks import routes as webhooks
@@ -185,5 +185,5 @@ def _description_bytes() -> bytes:
 
 
 @_own_router.get("/v1/openapi.json", operation_id="describe", include_in_schema=False)
-def _describe(_: Caller) -> Response:
+def _describe() -> Response:
     return Response(_description_bytes(), media_type="application/json")

@@ -13,7 +13,7 @@ from contracts.protocol.messages import Address
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.bodies import NoNullBytes
 from orchestrator.web.services import ServicesDep
 
@@ -37,7 +37,6 @@ Outcome = Annotated[AuditOutcome | None, Query(description="filter by outcome")]
 @router.get("")
 def list_audit_rows(
     services: ServicesDep,
-    _: Caller,
     paging: PagingDep,
     principal: Text = None,
     operation: Text = None,
@@ -59,7 +58,7 @@ def list_audit_rows(
 
 
 @router.get("/state")
-def get_audit_state(services: ServicesDep, _: Caller) -> AuditStateResponse:
+def get_audit_state(services: ServicesDep) -> AuditStateResponse:
     """Get the result of the hub's own check of its audit log for tampering.
 
     For an independent check against the chain, run `collegium audit verify`.
@@ -68,6 +67,6 @@ def get_audit_state(services: ServicesDep, _: Caller) -> AuditStateResponse:
 
 
 @router.post("/checks", status_code=HTTPStatus.ACCEPTED)
-def verify_audit_log(services: ServicesDep, _: Caller) -> AuditStateResponse:
+def verify_audit_log(services: ServicesDep) -> AuditStateResponse:
     """Restart the hub's check of its audit log for tampering, from the first row."""
     return services[AuditSelfCheck].restart()

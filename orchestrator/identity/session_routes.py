@@ -20,13 +20,13 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 
 
 @router.get("/v1/sessions")
-def list_sessions(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[SessionResponse]:
+def list_sessions(services: ServicesDep, paging: PagingDep) -> ListPage[SessionResponse]:
     """List the open dashboard sessions."""
     return paging.respond(services[SessionService].list(paging.after(int), paging.limit))
 
 
 @router.delete("/v1/sessions/{session}", status_code=HTTPStatus.NO_CONTENT)
-def end_session(session: SessionInPath, services: ServicesDep, _: Caller) -> None:
+def end_session(session: SessionInPath, services: ServicesDep) -> None:
     """Sign a browser out at once, and revoke the credentials that were created in its session."""
     services[SessionService].end(session)
 

@@ -19,7 +19,7 @@ Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as liste
 
 
 @router.get("")
-def list_users(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[UserResponse]:
+def list_users(services: ServicesDep, paging: PagingDep) -> ListPage[UserResponse]:
     """List passkey users, and everyone who has used single sign-on, oldest first."""
     return paging.respond(services[UserService].list(paging.after(int), paging.limit))
 

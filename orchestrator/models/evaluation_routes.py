@@ -14,7 +14,7 @@ from contracts.digests import Digest
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.bodies import Body, Float, NoNullBytes
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
@@ -75,11 +75,7 @@ class EvaluationRequest(Body):
 
 @router.post("/{task}/rounds/{round_number}/evaluations", status_code=HTTPStatus.CREATED)
 def record_evaluation(
-    task: TaskInPath,
-    round_number: RoundOrBaseInPath,
-    request: EvaluationRequest,
-    services: ServicesDep,
-    _: Caller,
+    task: TaskInPath, round_number: RoundOrBaseInPath, request: EvaluationRequest, services: ServicesDep
 ) -> ResultsResponse:
     """Store evaluation results for a round's model, replacing earlier ones with the same name."""
     record = services[EvaluationService].record(
@@ -90,7 +86,7 @@ def record_evaluation(
 
 @router.get("/{task}/evaluations")
 def list_task_evaluations(
-    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
+    task: TaskInPath, services: ServicesDep, paging: PagingDep
 ) -> ListPage[EvaluationResponse]:
     """List the evaluations of a task's models, by round and name.
 

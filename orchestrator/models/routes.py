@@ -13,7 +13,7 @@ from contracts.digests import Digest
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.models.cards import render_markdown
 from orchestrator.models.service import build_model_card, compare_models, list_newest_models
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.services import ServicesDep
 
 _MARKDOWN = "text/markdown"
@@ -25,9 +25,7 @@ Compared = Annotated[Digest, Query(description="an adapter's digest; an initial 
 
 
 @router.get("")
-def list_models(
-    services: ServicesDep, _: Caller, paging: PagingDep, task: Task = None
-) -> ListPage[ModelResponse]:
+def list_models(services: ServicesDep, paging: PagingDep, task: Task = None) -> ListPage[ModelResponse]:
     """List the models of final rounds, newest first. Download a model as an artifact, by its digest.
 
     Voided and forged models, and those built on them, are left out.
@@ -37,14 +35,14 @@ def list_models(
 
 
 @router.get("/compare")
-def get_model_comparison(a: Compared, b: Compared, services: ServicesDep, _: Caller) -> ComparisonResponse:
+def get_model_comparison(a: Compared, b: Compared, services: ServicesDep) -> ComparisonResponse:
     """Compare model b's metrics with model a's, overall and per data subset, with confidence intervals."""
     with services.database.read() as unit:
         return compare_models(unit, a, b)
 
 
 @router.get("/{digest}", responses={409: {}, 422: {}})
-def get_model(digest: ModelInPath, services: ServicesDep, _: Caller, task: Task = None) -> ModelCardResponse:
+def get_model(digest: ModelInPath, services: ServicesDep, task: Task = None) -> ModelCardResponse:
     """Get a model's card: base model, lineage, each network's contribution, and evaluation results."""
     with services.database.read() as unit:
         return build_model_card(unit, services[ArtifactService].store, digest, task)
@@ -58,8 +56,6 @@ def get_model(digest: ModelInPath, services: ServicesDep, _: Caller, task: Task 
         409: {},
     },
 )
-def get_model_card(
-    digest: ModelInPath, services: ServicesDep, caller: Caller, task: Task = None
-) -> PlainTextResponse:
+def get_model_card(digest: ModelInPath, services: ServicesDep, task: Task = None) -> PlainTextResponse:
     """Get a model's card as a Markdown document."""
-    return PlainTextResponse(render_markdown(get_model(digest, services, caller, task)), media_type=_MARKDOWN)
+    return PlainTextResponse(render_markdown(get_model(digest, services, task)), media_type=_MARKDOWN)

@@ -28,7 +28,7 @@ from orchestrator.database.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
 from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.web.access.concurrency_limiter import THREADS
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.webhooks.tables import Delivery
 
 _LATENCY_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
@@ -167,7 +167,7 @@ router = APIRouter(tags=["health"], route_class=AuthenticatedRoute)
 
 
 @router.get("/metrics", response_class=Response)
-def get_metrics(request: Request, _: Caller) -> Response:
+def get_metrics(request: Request) -> Response:
     """Get the hub's metrics in Prometheus' text format. Requires an API token."""
     found: Metrics = request.app.state.metrics
     return Response(found.text(), media_type=CONTENT_TYPE_LATEST)

@@ -58,7 +58,7 @@ def export_audit_log(request: Request, services: ServicesDep, caller: Caller) ->
 
 
 @router.get("/tasks/{task}/processing-record", tags=["compliance"])
-def get_processing_record(task: TaskInPath, services: ServicesDep, _: Caller) -> ProcessingRecordResponse:
+def get_processing_record(task: TaskInPath, services: ServicesDep) -> ProcessingRecordResponse:
     """Get the task's GDPR record of processing activities, and what the data controller must fill in."""
     with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
@@ -73,7 +73,7 @@ def get_overview(services: ServicesDep, caller: Caller) -> OverviewResponse:
 
 @router.get("/tasks/{task}/rounds/{round_number}/progress", tags=["rounds"])
 def list_progress(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, paging: PagingDep
 ) -> ListPage[ProgressResponse]:
     """List the progress and estimated time left of each network that is currently working on a round."""
     with services.database.read() as unit:

@@ -23,7 +23,7 @@ from orchestrator.rounds.absences import load_absence_notes, load_absences
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.communication import load_communication, save_communication
 from orchestrator.rounds.tables import AbsenceNote, AggregateRecord
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
@@ -55,9 +55,7 @@ class AbsenceNotes(Body):
 
 
 @router.get("/rounds/{round_number}/absences")
-def list_absences(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
-) -> AbsenceList:
+def list_absences(task: TaskInPath, round_number: RoundInPath, services: ServicesDep) -> AbsenceList:
     """List the nodes that missed a phase of the round or are currently blocked, with the cause."""
     with services.database.read() as unit:
         return AbsenceList(items=load_absences(unit, require_round(unit, task, round_number)))
@@ -70,7 +68,6 @@ def report_absences(
     phase: Annotated[WorkingPhase, Path(description="the phase that the nodes have not completed")],
     request: AbsenceNotes,
     services: ServicesDep,
-    _: Caller,
 ) -> AbsenceList:
     """Report which nodes have not completed a phase of a round, and why.
 
@@ -99,7 +96,7 @@ class AggregateReport(Body):
 
 
 @router.get("/aggregate-checks")
-def get_aggregate_checks(task: TaskInPath, services: ServicesDep, _: Caller) -> AggregateChecksResponse:
+def get_aggregate_checks(task: TaskInPath, services: ServicesDep) -> AggregateChecksResponse:
     """Get whether the models on chain are the aggregates that the hub computed."""
     with services.database.read() as unit:
         require_task(unit, task)
@@ -112,7 +109,7 @@ def get_aggregate_checks(task: TaskInPath, services: ServicesDep, _: Caller) -> 
 
 @router.put("/rounds/{round_number}/aggregate", status_code=HTTPStatus.NO_CONTENT)
 def report_aggregate(
-    task: TaskInPath, round_number: RoundInPath, request: AggregateReport, services: ServicesDep, _: Caller
+    task: TaskInPath, round_number: RoundInPath, request: AggregateReport, services: ServicesDep
 ) -> None:
     """Report the aggregate that the round coordinator computed, replacing an earlier report.
 
@@ -126,7 +123,7 @@ def report_aggregate(
 
 
 @router.get("/communication")
-def get_task_communication(task: TaskInPath, services: ServicesDep, _: Caller) -> CommunicationResponse:
+def get_task_communication(task: TaskInPath, services: ServicesDep) -> CommunicationResponse:
     """Get the bytes that all rounds of a task transferred in both tiers, as reported by the networks."""
     with services.database.read() as unit:
         return load_communication(unit, task, 1, require_task(unit, task).rounds_requested)
@@ -134,7 +131,7 @@ def get_task_communication(task: TaskInPath, services: ServicesDep, _: Caller) -
 
 @router.get("/rounds/{round_number}/communication")
 def get_round_communication(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep
 ) -> CommunicationResponse:
     """Get the bytes that a round transferred in both tiers, as reported by the networks."""
     with services.database.read() as unit:
@@ -149,7 +146,6 @@ def report_communication(
     node: NodeInPath,
     request: Communication,
     services: ServicesDep,
-    _: Caller,
 ) -> CommunicationResponse:
     """Report the bytes that a network has transferred in a round so far, and get the round's totals.
 

@@ -11,7 +11,7 @@ from contracts.api.base import ListPage
 from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.rounds.responses import build_fault_response
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
 from orchestrator.web.services import ServicesDep
 
@@ -21,11 +21,7 @@ _sort_key = attrgetter("task", "round", "node")
 
 @router.get("/points")
 def list_points(
-    services: ServicesDep,
-    _: Caller,
-    paging: PagingDep,
-    task: TaskInQuery = None,
-    node: NodeInQuery = None,
+    services: ServicesDep, paging: PagingDep, task: TaskInQuery = None, node: NodeInQuery = None
 ) -> ListPage[PointsResponse]:
     """List the reward points for training and voting by task, round and node, in thousandths of a point."""
     with services.database.read() as unit:
@@ -37,11 +33,7 @@ def list_points(
 
 @router.get("/faults")
 def list_faults(
-    services: ServicesDep,
-    _: Caller,
-    paging: PagingDep,
-    task: TaskInQuery = None,
-    node: NodeInQuery = None,
+    services: ServicesDep, paging: PagingDep, task: TaskInQuery = None, node: NodeInQuery = None
 ) -> ListPage[FaultResponse]:
     """List faults and their fines by task, round and node.
 

@@ -30,9 +30,7 @@ MAX_ROUNDS = 20
 
 
 @router.get("")
-def list_rounds(
-    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
-) -> ListPage[RoundResponse]:
+def list_rounds(task: TaskInPath, services: ServicesDep, paging: PagingDep) -> ListPage[RoundResponse]:
     """List a task's rounds, by number."""
     limit = min(paging.limit, MAX_ROUNDS)
     with services.database.read() as unit:
@@ -43,7 +41,7 @@ def list_rounds(
 
 
 @router.get("/{round_number}", response_model=RoundResponse)
-def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller) -> Response:
+def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep) -> Response:
     """Get a round."""
     with services.database.read() as unit:
         (response,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
@@ -52,7 +50,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep
 
 @router.get("/{round_number}/reports")
 def list_reports(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, paging: PagingDep
 ) -> ListPage[ReportResponse]:
     """List the training reports of the proposals that have been revealed in a round, by node address."""
     with services.database.read() as unit:

@@ -31,7 +31,7 @@ router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=Authenticated
 
 
 @router.get("")
-def list_tasks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[TaskResponse]:
+def list_tasks(services: ServicesDep, paging: PagingDep) -> ListPage[TaskResponse]:
     """List all tasks, by number."""
     with services.database.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(), paging.limit + 1)
@@ -40,7 +40,7 @@ def list_tasks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[
 
 
 @router.get("/{task}")
-def get_task(task: TaskInPath, services: ServicesDep, _: Caller, response: Response) -> TaskResponse:
+def get_task(task: TaskInPath, services: ServicesDep, response: Response) -> TaskResponse:
     """Get a task. Send its `ETag` as `If-Match` to make a change conditional."""
     with services.database.read() as unit:
         view = build_task_response(unit, require_task(unit, task))
@@ -50,7 +50,7 @@ def get_task(task: TaskInPath, services: ServicesDep, _: Caller, response: Respo
 
 @router.get("/{task}/improvements")
 def list_improvements(
-    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
+    task: TaskInPath, services: ServicesDep, paging: PagingDep
 ) -> ListPage[ImprovementResponse]:
     """List how much each finalized or rejected round lowered the validation loss, as reported by voters."""
     with services.database.read() as unit:
@@ -59,9 +59,7 @@ def list_improvements(
 
 
 @router.get("/{task}/approvals")
-def list_approvals(
-    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
-) -> ListPage[ApprovalResponse]:
+def list_approvals(task: TaskInPath, services: ServicesDep, paging: PagingDep) -> ListPage[ApprovalResponse]:
     """List a task's current on-chain approvals, by node."""
     with services.database.read() as unit:
         state, names = require_task(unit, task), unit[NameRepository].names()

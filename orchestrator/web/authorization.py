@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from fastapi import Depends, Request, Response
 from fastapi.concurrency import run_in_threadpool
-from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
+from fastapi.security import HTTPBearer
 from starlette.types import Scope
 
 from collegium.web.audit_context import set_audit_caller
@@ -59,6 +59,11 @@ class AuthenticatedRoute(JsonRoute):
     """
 
     streams_body = False
+
+    def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
+        # This only declares the token in OpenAPI; the handler checks it.
+        options["dependencies"] = [*(options.get("dependencies") or ()), Depends(_bearer)]
+        super().__init__(path, endpoint, **options)
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
         """Wrap FastAPI's handler in authentication, the permission check, and rate and concurrency limits.
@@ -120,10 +125,8 @@ async def _authenticated(request: Request, services: Services) -> Principal:
     raise UnauthenticatedError(error)
 
 
-async def _caller(
-    request: Request, _: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
-) -> Principal:
-    """Return the principal that `AuthenticatedRoute` stored. The bearer dependency is only for OpenAPI."""
+async def _caller(request: Request) -> Principal:
+    """Return the principal that `AuthenticatedRoute` stored."""
     found: Principal = request.state.principal
     return found
 

@@ -11,7 +11,7 @@ from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.paths import TaskInQuery
 from orchestrator.web.services import ServicesDep
 
@@ -22,11 +22,7 @@ StatusInQuery = Annotated[IntentStatus | None, Query(description="Return only in
 
 @router.get("")
 def list_intents(
-    services: ServicesDep,
-    _: Caller,
-    paging: PagingDep,
-    status: StatusInQuery = None,
-    task: TaskInQuery = None,
+    services: ServicesDep, paging: PagingDep, status: StatusInQuery = None, task: TaskInQuery = None
 ) -> ListPage[IntentResponse]:
     """List the hub's contract calls, newest first, optionally filtered by status or task."""
     before = paging.number(NEWEST)
@@ -37,9 +33,7 @@ def list_intents(
 
 @router.get("/{intent}")
 def get_intent(
-    intent: Annotated[int, Path(ge=1, lt=1 << 63, description="The intent's ID.")],
-    services: ServicesDep,
-    _: Caller,
+    intent: Annotated[int, Path(ge=1, lt=1 << 63, description="The intent's ID.")], services: ServicesDep
 ) -> IntentResponse:
     """Get one contract call of the hub, with its status and transaction."""
     with services.database.read() as unit:

@@ -56,14 +56,14 @@ class DraftRequest(Body):
 
 
 @router.get("/council")
-def get_council(services: ServicesDep, _: Caller) -> CouncilResponse:
+def get_council(services: ServicesDep) -> CouncilResponse:
     """Get the council's members and signature threshold."""
     return services[GovernanceActionService].council()
 
 
 @router.get("/governance-actions")
 def list_actions(
-    services: ServicesDep, _: Caller, paging: PagingDep, status: StatusInQuery = None
+    services: ServicesDep, paging: PagingDep, status: StatusInQuery = None
 ) -> ListPage[GovernanceActionResponse]:
     """List governance actions, newest first."""
     with services.database.read() as unit:
@@ -79,26 +79,26 @@ def submit_action(
 
 
 @router.post("/governance-action-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
-def draft_action(request: DraftRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
+def draft_action(request: DraftRequest, services: ServicesDep) -> GovernanceActionResponse:
     """Draft a governance action of any kind, for example to waive a fine. Idempotent."""
     return services[GovernanceActionService].draft_action(request.call)
 
 
 @router.get("/governance-actions/{digest}")
-def get_action(digest: ActionInPath, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
+def get_action(digest: ActionInPath, services: ServicesDep) -> GovernanceActionResponse:
     """Get a governance action with its signatures."""
     return services[GovernanceActionService].get(digest)
 
 
 @router.delete("/governance-actions/{digest}", status_code=HTTPStatus.NO_CONTENT)
-def discard_action(digest: ActionInPath, services: ServicesDep, _: Caller) -> None:
+def discard_action(digest: ActionInPath, services: ServicesDep) -> None:
     """Delete a governance action from the hub. Copies of its signatures stay valid until it expires."""
     services[GovernanceActionService].discard(digest)
 
 
 @router.post("/governance-actions/{digest}/signatures", status_code=HTTPStatus.ACCEPTED)
 def sign_action(
-    digest: ActionInPath, request: ActionSignatureRequest, services: ServicesDep, _: Caller
+    digest: ActionInPath, request: ActionSignatureRequest, services: ServicesDep
 ) -> GovernanceActionResponse:
     """Add a council member's signature. Any authenticated client may submit it."""
     return services[GovernanceActionService].sign(digest, request.member, request.signature)
@@ -112,14 +112,14 @@ class TaskRequest(Body):
 
 
 @task_router.post("", status_code=HTTPStatus.ACCEPTED)
-def create_task(request: TaskRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
+def create_task(request: TaskRequest, services: ServicesDep) -> GovernanceActionResponse:
     """Draft the governance action that creates a task. Idempotent."""
     return services[GovernanceActionService].create_task(request.name, request.terms)
 
 
 @task_router.post("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
 def pause_task(
-    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
+    task: TaskInPath, services: ServicesDep, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
     """Draft the governance action that pauses a task.
 
@@ -130,7 +130,7 @@ def pause_task(
 
 @task_router.delete("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
 def unpause_task(
-    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
+    task: TaskInPath, services: ServicesDep, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
     """Draft the action that resumes a paused task."""
     return services[GovernanceActionService].change_task(Unpause(task=task), expected)
@@ -138,7 +138,7 @@ def unpause_task(
 
 @task_router.post("/{task}/cancellation", status_code=HTTPStatus.ACCEPTED)
 def cancel_task(
-    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
+    task: TaskInPath, services: ServicesDep, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
     """Draft the action that cancels a task. An open round is finished first."""
     return services[GovernanceActionService].change_task(Cancel(task=task), expected)

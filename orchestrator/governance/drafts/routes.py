@@ -24,9 +24,7 @@ TaskTemplateInPath = Annotated[Digest, Path(description="the digest of the templ
 
 
 @router.get("/task-templates")
-def list_task_templates(
-    services: ServicesDep, _: Caller, paging: PagingDep
-) -> ListPage[TaskTemplateResponse]:
+def list_task_templates(services: ServicesDep, paging: PagingDep) -> ListPage[TaskTemplateResponse]:
     """List the task templates that a draft can use, by digest."""
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
@@ -34,19 +32,19 @@ def list_task_templates(
 
 
 @router.put("/task-templates/{digest}")
-def put_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> TaskTemplateResponse:
+def put_task_template(digest: TaskTemplateInPath, services: ServicesDep) -> TaskTemplateResponse:
     """Make an uploaded spec a task template. The spec and its initial adapter are then never deleted."""
     return services[DraftService].add_template(digest)
 
 
 @router.delete("/task-templates/{digest}", status_code=HTTPStatus.NO_CONTENT)
-def delete_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> None:
+def delete_task_template(digest: TaskTemplateInPath, services: ServicesDep) -> None:
     """Remove a task template. Tasks created from it are not affected."""
     services[DraftService].delete_template(digest)
 
 
 @router.get("/task-templates/{digest}/spec")
-def get_template_spec(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> dict[str, Any]:
+def get_template_spec(digest: TaskTemplateInPath, services: ServicesDep) -> dict[str, Any]:
     """Get a task template's spec, for which a network can count its records."""
     return (
         services[DraftService]
@@ -69,28 +67,26 @@ def report_statistics(
 
 
 @router.get("/task-templates/{digest}/statistics")
-def list_statistics(
-    digest: TaskTemplateInPath, services: ServicesDep, _: Caller
-) -> ListPage[StatisticsResponse]:
+def list_statistics(digest: TaskTemplateInPath, services: ServicesDep) -> ListPage[StatisticsResponse]:
     """List the counts that each network has reported for a task template. Not paginated."""
     with services.database.read() as unit:
         return ListPage(items=tuple(unit[SpecRepository].list_statistics(digest)), next_cursor=None)
 
 
 @router.post("/drafts/preview")
-def preview_draft(draft: TaskDraft, services: ServicesDep, _: Caller) -> DraftPreview:
+def preview_draft(draft: TaskDraft, services: ServicesDep) -> DraftPreview:
     """Preview a task draft's spec and on-chain parameters, and its first invalid field. Stores nothing."""
     return services[DraftService].preview(draft)
 
 
 @router.post("/drafts", status_code=HTTPStatus.ACCEPTED, responses={507: {}})
-def draft_task(draft: TaskDraft, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
+def draft_task(draft: TaskDraft, services: ServicesDep) -> GovernanceActionResponse:
     """Store a draft's spec, and draft the governance action that creates the task."""
     return services[DraftService].create(draft)
 
 
 @router.get("/tasks/{task}/draft")
-def get_task_draft(task: TaskInPath, services: ServicesDep, _: Caller) -> TaskDraft:
+def get_task_draft(task: TaskInPath, services: ServicesDep) -> TaskDraft:
     """Get a draft for a new task, prefilled with the settings of an existing one.
 
     To continue from one of that task's models, set `start_from` in the draft.

@@ -68,34 +68,34 @@ def invite_network(request: InviteRequest, services: ServicesDep, caller: Caller
 
 
 @router.get("")
-def list_enrolments(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[EnrolmentResponse]:
+def list_enrolments(services: ServicesDep, paging: PagingDep) -> ListPage[EnrolmentResponse]:
     """List all enrolments, oldest first."""
     return paging.respond(services[EnrolmentService].list(paging.after(int), paging.limit))
 
 
 @router.get("/{enrolment}")
-def get_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) -> EnrolmentResponse:
+def get_enrolment(enrolment: EnrolmentInPath, services: ServicesDep) -> EnrolmentResponse:
     """Get an enrolment with its original statement and signature."""
     return services[EnrolmentService].get(enrolment)
 
 
 @router.post("/{enrolment}/approval", status_code=HTTPStatus.ACCEPTED)
 def approve_enrolment(
-    enrolment: EnrolmentInPath, services: ServicesDep, _: Caller, request: ApprovalRequest | None = None
+    enrolment: EnrolmentInPath, services: ServicesDep, request: ApprovalRequest | None = None
 ) -> EnrolmentDecisionResponse:
     """Approve an enrolment, and draft the governance action that admits its node."""
     return services[EnrolmentService].approve(enrolment, None if request is None else request.check_number)
 
 
 @router.post("/{enrolment}/end", status_code=HTTPStatus.ACCEPTED)
-def end_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) -> EnrolmentDecisionResponse:
+def end_enrolment(enrolment: EnrolmentInPath, services: ServicesDep) -> EnrolmentDecisionResponse:
     """Draft the governance action that dismisses the node. The network can rejoin with a new invite."""
     return services[EnrolmentService].end(enrolment)
 
 
 @router.post("/{enrolment}/refusal")
 def refuse_enrolment(
-    enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesDep, _: Caller
+    enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesDep
 ) -> EnrolmentResponse:
     """Refuse a network's request to join the consortium. The signed request is kept."""
     return services[EnrolmentService].refuse(enrolment, request.reason)

@@ -50,7 +50,7 @@ class SignatureCheckRequest(Body):
 
 
 @router.get("")
-def list_nodes(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[NodeResponse]:
+def list_nodes(services: ServicesDep, paging: PagingDep) -> ListPage[NodeResponse]:
     """List all nodes that were ever admitted, by address."""
     (after,) = paging.after(str) or ("",)
     with services.database.read() as unit:
@@ -63,7 +63,7 @@ def list_nodes(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
-def admit_node(request: NodeRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
+def admit_node(request: NodeRequest, services: ServicesDep) -> GovernanceActionResponse:
     """Draft the governance action that admits a node. Idempotent."""
     return services[GovernanceActionService].admit(
         Admit(**request.model_dump(exclude={"name"})), request.name
@@ -71,7 +71,7 @@ def admit_node(request: NodeRequest, services: ServicesDep, _: Caller) -> Govern
 
 
 @router.get("/{node}")
-def get_node(node: NodeInPath, services: ServicesDep, _: Caller) -> NodeResponse:
+def get_node(node: NodeInPath, services: ServicesDep) -> NodeResponse:
     """Get a node."""
     with services.database.read() as unit:
         state, name = require_node(unit, node), unit[NameRepository].names().get(node)
@@ -92,7 +92,7 @@ def rotate_signer(
 
 @router.post("/{node}/signature-checks")
 def check_signature(
-    node: NodeInPath, request: SignatureCheckRequest, services: ServicesDep, _: Caller
+    node: NodeInPath, request: SignatureCheckRequest, services: ServicesDep
 ) -> SignatureCheckResponse:
     """Check whether a signature is valid for a node's signer, which may be a contract wallet."""
     with services.database.read() as unit:

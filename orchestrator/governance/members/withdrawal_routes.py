@@ -81,15 +81,13 @@ def get_withdrawal(withdrawal: _InPath, services: ServicesDep, caller: Caller) -
 
 
 @router.put("/withdrawals/{withdrawal}/remedy")
-def record_remedy(
-    withdrawal: _InPath, request: RemedyRequest, services: ServicesDep, _: Caller
-) -> WithdrawalResponse:
+def record_remedy(withdrawal: _InPath, request: RemedyRequest, services: ServicesDep) -> WithdrawalResponse:
     """Record what was done about the models affected by a withdrawal of patient consent."""
     return services[WithdrawalService].record_remedy(withdrawal, **request.model_dump())
 
 
 @router.get("/tasks/{task}/privacy")
-def list_privacy_spent(task: TaskInPath, services: ServicesDep, _: Caller) -> ListPage[PrivacySpentResponse]:
+def list_privacy_spent(task: TaskInPath, services: ServicesDep) -> ListPage[PrivacySpentResponse]:
     """List the privacy budget that each network's hospitals report for a task. Not paginated."""
     with services.database.read() as unit:
         return ListPage(items=tuple(load_privacy_spent(unit, task)), next_cursor=None)

@@ -17,7 +17,7 @@ from orchestrator.chain.ports import (
     RoundMessageCall,
 )
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import Services, ServicesDep
 
@@ -28,7 +28,7 @@ _post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_m
 
 @_post_message("/{round_number}/proposals")
 def propose(
-    task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesDep, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesDep
 ) -> Response:
     """Relay a node's sealed proposal, a hash that commits it to its trained adapter, to the chain.
 
@@ -39,7 +39,7 @@ def propose(
 
 @_post_message("/{round_number}/openings")
 def open_proposal(
-    task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesDep, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesDep
 ) -> Response:
     """Relay the adapter and report digests behind a sealed (hashed) proposal to the chain.
 
@@ -49,24 +49,20 @@ def open_proposal(
 
 
 @_post_message("/{round_number}/commits")
-def commit(
-    task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesDep, _: Caller
-) -> Response:
+def commit(task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesDep) -> Response:
     """Relay a voter's commitment, the hash of its scores, to the chain."""
     return _relay(services, task, round_number, call)
 
 
 @_post_message("/{round_number}/reveals")
-def reveal(
-    task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesDep, _: Caller
-) -> Response:
+def reveal(task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesDep) -> Response:
     """Relay a voter's scores to the chain, after the voter has committed to their hash."""
     return _relay(services, task, round_number, call)
 
 
 @_post_message("/{round_number}/attestations")
 def attest(
-    task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesDep, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesDep
 ) -> Response:
     """Relay a voter's signed digest and score of the round's aggregated adapter to the chain."""
     return _relay(services, task, round_number, call)
