@@ -9,7 +9,7 @@ from collegium.client.api import Client
 from collegium.system.text_file import read_text
 from contracts.api.council import GovernanceActionResponse
 from contracts.digests import file_digest
-from contracts.errors import AdapterDigestMismatchError
+from contracts.errors import InvalidAdapterError
 from contracts.protocol.terms import InvalidTermsError, Terms, convert_nats
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 
@@ -34,8 +34,9 @@ class BuiltTask:
         """
         spec = TaskSpec.parse(read_text(folder / SPEC_FILE, MAX_SPEC_BYTES).encode())
         if file_digest(folder / ADAPTER_FILE) != spec.initial_adapter_digest:
-            raise AdapterDigestMismatchError(
-                f"{folder / ADAPTER_FILE} does not match the spec's digest {spec.initial_adapter_digest}"
+            raise InvalidAdapterError(
+                f"{folder / ADAPTER_FILE} does not match the spec's digest {spec.initial_adapter_digest}",
+                "digest_mismatch",
             )
         if (file := folder / TERMS_FILE).exists():
             try:

@@ -4,10 +4,16 @@
 class ProtocolError(ValueError):
     """Base class for input that violates a rule that every party enforces.
 
-    ``code`` is a stable, machine-readable identifier; the message is for humans.
+    Args:
+        message: One sentence for humans.
+        code: A stable, machine-readable identifier that is more specific than the class's.
     """
 
     code = "contract_violation"
+
+    def __init__(self, message: str, code: str | None = None) -> None:
+        super().__init__(message)
+        self.code = code or self.code
 
 
 class InvalidTaskSpecError(ProtocolError):
@@ -29,45 +35,9 @@ class InvalidMessageError(ProtocolError):
 
 
 class InvalidAdapterError(ProtocolError):
-    """An adapter file or its tensors do not match the manifest."""
+    """An adapter file or its tensors do not match the manifest or the expected digest."""
 
     code = "invalid_adapter"
-
-
-class NotSafetensorsError(InvalidAdapterError):
-    """The bytes are not a safetensors file."""
-
-    code = "not_safetensors"
-
-
-class NonCanonicalFileError(InvalidAdapterError):
-    """An adapter file's header or size differs from the canonical form."""
-
-    code = "not_canonical"
-
-
-class MissingTensorError(InvalidAdapterError):
-    """The adapter lacks a tensor that the manifest lists."""
-
-    code = "tensor_missing"
-
-
-class UnexpectedTensorError(InvalidAdapterError):
-    """The adapter contains a tensor that the manifest does not list."""
-
-    code = "tensor_unexpected"
-
-
-class ShapeMismatchError(InvalidAdapterError):
-    """A tensor's shape differs from the manifest."""
-
-    code = "wrong_shape"
-
-
-class DtypeMismatchError(InvalidAdapterError):
-    """A tensor's dtype differs from the manifest."""
-
-    code = "wrong_dtype"
 
 
 class NonFiniteError(InvalidAdapterError):
@@ -76,23 +46,5 @@ class NonFiniteError(InvalidAdapterError):
     code = "not_finite"
 
 
-class InvalidScaleError(InvalidAdapterError):
-    """A scale in a compressed proposal is out of range."""
-
-    code = "invalid_scale"
-
-
-class AdapterDigestMismatchError(InvalidAdapterError):
-    """An adapter's SHA-256 differs from the expected digest."""
-
-    code = "digest_mismatch"
-
-
 class FloatingPointModeError(RuntimeError):
     """This process does not follow IEEE 754, so its aggregates would differ from other parties'."""
-
-
-class UnchangedAdapterError(ProtocolError):
-    """A proposed adapter is identical to the round's parent."""
-
-    code = "wrong_parent"

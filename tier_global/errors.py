@@ -11,15 +11,11 @@ class TierGlobalError(TierError):
 
 
 class SetupError(TierGlobalError):
-    """A required file or setting is missing or invalid."""
+    """A required file or setting is missing or invalid, or other users can read a key file."""
 
     def for_operator(self) -> CommandError:
         """Return an error of input."""
         return bad_input(str(self))
-
-
-class UnsafeKeyFileError(SetupError):
-    """A key file is missing, readable by other users, or does not contain a key."""
 
 
 class UnsupportedFlowerVersionError(SetupError):

@@ -5,7 +5,7 @@ from pathlib import Path
 from collegium.chain import key_file
 from collegium.system.files import write_private
 from contracts.protocol.signatures import derive_address, new_private_key
-from tier_global.errors import UnsafeKeyFileError
+from tier_global.errors import SetupError
 
 
 class SigningKey:
@@ -39,41 +39,39 @@ def read_key(path: Path, wallet: str | None = None) -> SigningKey:
         wallet: The contract wallet that the key signs for, if any.
 
     Raises:
-        UnsafeKeyFileError: The file is missing, belongs to or is readable by another user, or is not a key.
+        SetupError: The file is missing, belongs to or is readable by another user, or is not a key.
     """
     try:
         return SigningKey(key_file.read_key(path), wallet)
     except key_file.ChainKeyError as error:
-        raise UnsafeKeyFileError(str(error)) from error
+        raise SetupError(str(error)) from error
     except ValueError:
-        raise UnsafeKeyFileError(
-            f"the key file {path} does not contain a valid secp256k1 private key"
-        ) from None
+        raise SetupError(f"the key file {path} does not contain a valid secp256k1 private key") from None
 
 
 def require_private(path: Path) -> None:
     """Check that a secret file exists and that only the current user can read it.
 
     Raises:
-        UnsafeKeyFileError: The file is missing, or belongs to or is readable by another user.
+        SetupError: The file is missing, or belongs to or is readable by another user.
     """
     try:
         key_file.require_private(path, path.stat())
     except key_file.ChainKeyError as error:
-        raise UnsafeKeyFileError(str(error)) from error
+        raise SetupError(str(error)) from error
     except OSError as error:
-        raise UnsafeKeyFileError(f"the key file {path} cannot be read: {error.strerror}") from error
+        raise SetupError(f"the key file {path} cannot be read: {error.strerror}") from error
 
 
 def create_key(path: Path) -> SigningKey:
     """Generate a signing key and write it to a new file with mode 0600.
 
     Raises:
-        UnsafeKeyFileError: The file already exists.
+        SetupError: The file already exists.
     """
     key = SigningKey(new_private_key())
     try:
         write_private(path, key.reveal(), overwrite=False)
     except FileExistsError as error:
-        raise UnsafeKeyFileError(f"{path} already exists; a key is never overwritten") from error
+        raise SetupError(f"{path} already exists; a key is never overwritten") from error
     return key

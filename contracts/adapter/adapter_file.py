@@ -10,7 +10,7 @@ from typing import Self
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, NamedTensor
-from contracts.errors import MissingTensorError
+from contracts.errors import InvalidAdapterError
 
 _CHUNK_BYTES = 1 << 20
 
@@ -80,4 +80,4 @@ def write_tensors(manifest: Manifest, tensors: Iterable[NamedTensor], path: Path
             written_bytes[name] += file.write(np.ascontiguousarray(values).data)
     for spec in manifest.tensors:
         if written_bytes[spec.name] < spec.size_bytes:
-            raise MissingTensorError(f"tensor {spec.name} is missing or incomplete")
+            raise InvalidAdapterError(f"tensor {spec.name} is missing or incomplete", "tensor_missing")

@@ -20,7 +20,7 @@ from contracts.adapter.quantization import (
 )
 from contracts.adapter.slices import Layout, LazyTensors
 from contracts.buffers import release_pages
-from contracts.errors import InvalidScaleError, NonCanonicalFileError
+from contracts.errors import InvalidAdapterError
 
 MAGIC = b"CLGDLT01"
 
@@ -57,14 +57,16 @@ class DeltaFormat:
         this format was created for.
 
         Raises:
-            InvalidScaleError: A difference is too large to encode.
+            InvalidAdapterError: A difference is too large to encode.
         """
         yield MAGIC
         for name, (_, codec, _) in self._sections.items():
             data = codec.encode(parent[name], trained := adapter[name])
             release_pages(trained)
             if not _are_valid_scales(data[: codec.num_scales * SCALE_DTYPE.itemsize]):
-                raise InvalidScaleError(f"tensor {name} differs too much from the parent to be compressed")
+                raise InvalidAdapterError(
+                    f"tensor {name} differs too much from the parent to be compressed", "invalid_scale"
+                )
             yield data
 
     def check_file(self, size_bytes: int, chunks: Iterable[Buffer], *, digest: str | None = None) -> None:
@@ -76,14 +78,13 @@ class DeltaFormat:
             digest: The expected SHA-256, or None to skip that check.
 
         Raises:
-            AdapterDigestMismatchError: The SHA-256 differs from ``digest``.
-            NonCanonicalFileError: The size or the first bytes are wrong.
-            InvalidScaleError: A scale is out of range.
+            InvalidAdapterError: The SHA-256, the size or the first bytes are wrong, or a scale is invalid.
         """
         if size_bytes != self.file_bytes:
-            raise NonCanonicalFileError(
+            raise InvalidAdapterError(
                 f"the proposal has {size_bytes} bytes, but this task's compressed proposals have "
-                f"{self.file_bytes}"
+                f"{self.file_bytes}",
+                "not_canonical",
             )
         file, invalid = ChunkReader(chunks, digest), None
         magic = file.read(len(MAGIC))
@@ -97,9 +98,13 @@ class DeltaFormat:
         # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
         file.check_digest()
         if magic != MAGIC:
-            raise NonCanonicalFileError(f"a compressed proposal must start with {MAGIC.decode()}")
+            raise InvalidAdapterError(
+                f"a compressed proposal must start with {MAGIC.decode()}", "not_canonical"
+            )
         if invalid is not None:
-            raise InvalidScaleError(f"a scale of tensor {invalid} is neither 0 nor between 2^-100 and 2^100")
+            raise InvalidAdapterError(
+                f"a scale of tensor {invalid} is neither 0 nor between 2^-100 and 2^100", "invalid_scale"
+            )
 
     def decode_lazily(self, parent: Tensors, read: ReadRange) -> Tensors:
         """Reconstruct an adapter from its compressed difference to ``parent``, anew at each tensor lookup.

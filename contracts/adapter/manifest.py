@@ -23,16 +23,7 @@ from safetensors import SafetensorError
 
 from contracts.adapter.slices import Layout, get_layout, iter_named_slices, iter_slices
 from contracts.digests import format_digest, sha256_digest
-from contracts.errors import (
-    AdapterDigestMismatchError,
-    DtypeMismatchError,
-    MissingTensorError,
-    NonCanonicalFileError,
-    NonFiniteError,
-    NotSafetensorsError,
-    ShapeMismatchError,
-    UnexpectedTensorError,
-)
+from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 
@@ -85,7 +76,9 @@ class TensorSpec(SpecModel):
             InvalidAdapterError: The dtype or shape is wrong, or a value is not finite.
         """
         if start_bytes + values.nbytes > self.size_bytes:
-            raise ShapeMismatchError(f"tensor {self.name} has more values than its shape {self.shape}")
+            raise InvalidAdapterError(
+                f"tensor {self.name} has more values than its shape {self.shape}", "wrong_shape"
+            )
         _check_layout(self, Layout(self.shape if values.ndim == 1 else values.shape, values.dtype))
         _check_finite(self.name, values)
 
@@ -107,7 +100,7 @@ class Manifest(SpecModel):
         """Build the manifest that describes ``tensors``.
 
         Raises:
-            DtypeMismatchError: A tensor is neither float32 nor float16.
+            InvalidAdapterError: A tensor is neither float32 nor float16.
         """
         return cls(
             tensors=tuple(
@@ -147,13 +140,13 @@ class Manifest(SpecModel):
 
         Raises:
             InvalidAdapterError: A tensor is missing, unexpected, has the wrong shape or dtype, or is not
-                finite. The subclass tells which.
+                finite. The code tells which.
         """
         expected = {tensor.name: tensor for tensor in self.tensors}
         for name in sorted(expected.keys() - tensors.keys()):
-            raise MissingTensorError(f"tensor {name} is missing")
+            raise InvalidAdapterError(f"tensor {name} is missing", "tensor_missing")
         for name in sorted(tensors.keys() - expected.keys()):
-            raise UnexpectedTensorError(f"tensor {name[:80]!r} is not in the manifest")
+            raise InvalidAdapterError(f"tensor {name[:80]!r} is not in the manifest", "tensor_unexpected")
         for name, spec in expected.items():
             _check_layout(spec, get_layout(tensors, name))
             for values in iter_slices(tensors, name):
@@ -195,12 +188,14 @@ class Manifest(SpecModel):
             while start_bytes < spec.size_bytes:
                 name, values = next(remaining, (None, None))
                 if name != spec.name or values is None:
-                    raise MissingTensorError(f"tensor {spec.name} is missing or incomplete")
+                    raise InvalidAdapterError(
+                        f"tensor {spec.name} is missing or incomplete", "tensor_missing"
+                    )
                 spec.check_slice(values, start_bytes)
                 start_bytes += values.nbytes
                 yield _values(values)
         for name, _ in remaining:
-            raise UnexpectedTensorError(f"tensor {name[:80]!r} is not in the manifest")
+            raise InvalidAdapterError(f"tensor {name[:80]!r} is not in the manifest", "tensor_unexpected")
 
     def decode(self, data: Buffer, *, digest: str | None = None) -> dict[str, FloatArray]:
         """Parse and validate an adapter's safetensors file, which must be exactly as ``encode`` writes it.
@@ -213,10 +208,8 @@ class Manifest(SpecModel):
             The tensors by name, as read-only views of ``data``.
 
         Raises:
-            AdapterDigestMismatchError: The SHA-256 differs from ``digest``.
-            NotSafetensorsError: ``data`` is not a safetensors file.
-            NonCanonicalFileError: The tensors are valid but the header is not canonical.
-            InvalidAdapterError: The tensors fail ``check``.
+            InvalidAdapterError: The SHA-256 differs from ``digest``, ``data`` is not a canonical safetensors
+                file, or the tensors fail ``check``.
         """
         if digest is not None and sha256_digest(data) != digest:
             raise _digest_mismatch(digest)
@@ -250,17 +243,18 @@ class Manifest(SpecModel):
             digest: The expected SHA-256, or None to skip that check.
 
         Raises:
-            InvalidAdapterError: A check failed; the subclass tells which. A larger file with the wrong header
-                or size always raises ``NonCanonicalFileError``.
+            InvalidAdapterError: A check failed; the code tells which. A larger file with the wrong header
+                or size is always ``not_canonical``.
         """
         file, head = ChunkReader(chunks, digest), self.file_header()
         prefix = file.read(len(head))
         if size_bytes != self.file_bytes or prefix != head:
             if size_bytes <= _MAX_DIAGNOSED_BYTES:
                 self.decode(prefix + file.read(size_bytes), digest=digest)
-            raise NonCanonicalFileError(
+            raise InvalidAdapterError(
                 f"the adapter's file has {size_bytes} bytes and does not match the task's canonical file, "
-                f"which has {self.file_bytes}"
+                f"which has {self.file_bytes}",
+                "not_canonical",
             )
         not_finite = None
         for spec in self.tensors:
@@ -296,9 +290,13 @@ class Manifest(SpecModel):
         except (SafetensorError, KeyError, ValueError, TypeError, OverflowError) as error:
             # The library's message quotes the header, which is untrusted.
             reason = sanitize_excerpt(str(error))
-            raise NotSafetensorsError(f"the adapter is not a safetensors file: {reason}") from error
+            raise InvalidAdapterError(
+                f"the adapter is not a safetensors file: {reason}", "not_safetensors"
+            ) from error
         self.check(tensors)
-        raise NonCanonicalFileError("the adapter's tensors are right but its file is not in canonical form")
+        raise InvalidAdapterError(
+            "the adapter's tensors are right but its file is not in canonical form", "not_canonical"
+        )
 
     def file_header(self) -> bytes:
         """Return the bytes that precede the tensor data: the length prefix and the JSON header."""
@@ -342,17 +340,19 @@ class ChunkReader:
             yield self.read(min(_CHUNK_BYTES, size_bytes - start))
 
     def check_digest(self) -> None:
-        """Raise ``AdapterDigestMismatchError`` if the chunks fetched so far lack the expected SHA-256."""
+        """Raise ``InvalidAdapterError`` if the chunks fetched so far lack the expected SHA-256."""
         if self._digest is not None and format_digest(self._sha256.digest()) != self._digest:
             raise _digest_mismatch(self._digest)
 
 
 def _check_layout(spec: TensorSpec, layout: Layout) -> None:
     if layout.dtype != spec.numpy_dtype:
-        raise DtypeMismatchError(f"tensor {spec.name} is {layout.dtype}, the manifest says {spec.dtype}")
+        raise InvalidAdapterError(
+            f"tensor {spec.name} is {layout.dtype}, the manifest says {spec.dtype}", "wrong_dtype"
+        )
     if layout.shape != spec.shape:
-        raise ShapeMismatchError(
-            f"tensor {spec.name} has shape {layout.shape}, the manifest says {spec.shape}"
+        raise InvalidAdapterError(
+            f"tensor {spec.name} has shape {layout.shape}, the manifest says {spec.shape}", "wrong_shape"
         )
 
 
@@ -361,8 +361,8 @@ def _check_finite(name: str, values: FloatArray) -> None:
         raise NonFiniteError(f"tensor {name} holds NaN or an infinity")
 
 
-def _digest_mismatch(digest: str) -> AdapterDigestMismatchError:
-    return AdapterDigestMismatchError(f"the adapter's bytes do not have the digest {digest}")
+def _digest_mismatch(digest: str) -> InvalidAdapterError:
+    return InvalidAdapterError(f"the adapter's bytes do not have the digest {digest}", "digest_mismatch")
 
 
 def _view(data: Buffer, start: int, spec: TensorSpec) -> FloatArray:
@@ -382,4 +382,6 @@ def _dtype_name(name: str, array: FloatArray) -> DtypeName:
     for dtype_name, dtype in _NUMPY_DTYPE.items():
         if array.dtype == dtype:
             return dtype_name
-    raise DtypeMismatchError(f"tensor {name} is {array.dtype}; adapters are float32 or float16")
+    raise InvalidAdapterError(
+        f"tensor {name} is {array.dtype}; adapters are float32 or float16", "wrong_dtype"
+    )

@@ -30,7 +30,7 @@ from contracts.aggregation.spec import (
 )
 from contracts.aggregation.trimmed_mean import trimmed_mean
 from contracts.aggregation.weighted_mean import imputed_mean, weighted_mean
-from contracts.errors import DtypeMismatchError, MissingTensorError, ShapeMismatchError, UnexpectedTensorError
+from contracts.errors import InvalidAdapterError
 
 MAX_WEIGHT = 1 << 29
 """Exclusive limit on weights, so that a weight times a float32 is exact in float64."""
@@ -194,12 +194,18 @@ def select_distinct(contributions: Sequence[Contribution]) -> list[Contribution]
 
 def _require_same_layout(tensors: Tensors, parent: Tensors) -> None:
     for name in sorted(parent.keys() - tensors.keys()):
-        raise MissingTensorError(f"tensor {name} is missing in a contribution")
+        raise InvalidAdapterError(f"tensor {name} is missing in a contribution", "tensor_missing")
     for name in sorted(tensors.keys() - parent.keys()):
-        raise UnexpectedTensorError(f"tensor {name[:80]!r} of a contribution is not in the parent")
+        raise InvalidAdapterError(
+            f"tensor {name[:80]!r} of a contribution is not in the parent", "tensor_unexpected"
+        )
     for name in tensors:
         found, expected = get_layout(tensors, name), get_layout(parent, name)
         if found.shape != expected.shape:
-            raise ShapeMismatchError(f"tensor {name} has shape {found.shape}, in the parent {expected.shape}")
+            raise InvalidAdapterError(
+                f"tensor {name} has shape {found.shape}, in the parent {expected.shape}", "wrong_shape"
+            )
         if found.dtype != expected.dtype:
-            raise DtypeMismatchError(f"tensor {name} is {found.dtype}, in the parent {expected.dtype}")
+            raise InvalidAdapterError(
+                f"tensor {name} is {found.dtype}, in the parent {expected.dtype}", "wrong_dtype"
+            )

@@ -23,7 +23,7 @@ from contracts.aggregation.blocks import require_ieee_arithmetic
 from contracts.aggregation.exact_products import single_threaded_blas
 from contracts.aggregation.spec import get_weighting
 from contracts.aggregation.weights import compute_network_weights
-from contracts.errors import InvalidAdapterError, NonCanonicalFileError
+from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.compression import QuantizedDelta
 
@@ -56,15 +56,16 @@ class ProposalFormat(NamedTuple):
             digest: The expected SHA-256, or None to skip that check.
 
         Raises:
-            InvalidAdapterError: A check failed; the subclass tells which.
+            InvalidAdapterError: A check failed; the code tells which.
         """
         if not self.header_bytes:
             self.body.check_file(size_bytes, chunks, digest=digest)
             return
         if size_bytes != self.file_bytes:
-            raise NonCanonicalFileError(
+            raise InvalidAdapterError(
                 f"the proposal has {size_bytes} bytes, but this task's have {self.file_bytes}, "
-                f"of which the first {self.header_bytes} state the network's size"
+                f"of which the first {self.header_bytes} state the network's size",
+                "not_canonical",
             )
         file = ChunkReader(chunks, digest)
         file.read(self.header_bytes)

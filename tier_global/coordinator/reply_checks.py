@@ -6,7 +6,7 @@ sender.
 """
 
 from contracts.api.rounds import RoundResponse
-from contracts.errors import InvalidMessageError, UnchangedAdapterError
+from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.messages import Domain, Opening, Proposal, Reveal
 from tier_global.rounds.exchange import (
     OpenReply,
@@ -14,12 +14,6 @@ from tier_global.rounds.exchange import (
     TrainReply,
     get_round_message,
 )
-
-
-class WrongContextError(InvalidMessageError):
-    """The reply was made for another chain state than the round's current context."""
-
-    code = "wrong_context"
 
 
 def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) -> tuple[bytes, str] | None:
@@ -46,13 +40,13 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
     if (message.task, message.round) != (view.task, view.round):
         raise InvalidMessageError(f"the message is for round {message.round} of task {message.task}")
     if message.context != view.context:
-        raise WrongContextError("the message's context differs from the round's")
+        raise InvalidMessageError("the message's context differs from the round's", "wrong_context")
     if node not in (view.proposers if isinstance(message, Proposal | Opening) else view.voters):
         raise InvalidMessageError(f"{node} was not drawn for this role")
     if isinstance(reply, TrainReply) and reply.opening.proposal(view.parent_digest) != reply.proposal:
         raise InvalidMessageError(f"the seal of {node} does not match its opening and the round's parent")
     if isinstance(reply, TrainReply | OpenReply) and reply.opening.adapter_digest == view.parent_digest:
-        raise UnchangedAdapterError(f"{node} proposes the unchanged parent")
+        raise ProtocolError(f"{node} proposes the unchanged parent", "wrong_parent")
     if isinstance(message, Reveal) and len(message.scores_micronats) != len(view.proposals):
         raise InvalidMessageError(f"a reveal needs one score for each of {len(view.proposals)} proposals")
     if isinstance(message, Opening | Reveal):

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from collegium.system.files import atomic_write
-from tier_global.errors import UnsafeKeyFileError
+from tier_global.errors import SetupError
 from tier_global.keys import require_private
 
 
@@ -27,13 +27,13 @@ def read_public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
         as_pem: Return PEM, as Flower sends it, instead of the OpenSSH line used in enrolments.
 
     Raises:
-        UnsafeKeyFileError: The file is missing, readable by other users, or not a key.
+        SetupError: The file is missing, readable by other users, or not a key.
     """
     require_private(file)
     try:
         key = serialization.load_ssh_private_key(file.read_bytes(), password=None).public_key()
     except (ValueError, TypeError):
-        raise UnsafeKeyFileError(
+        raise SetupError(
             f"{file} is not a Flower key; restore the one created by `collegium node init`"
         ) from None
     if as_pem:

@@ -127,7 +127,7 @@ def connect_chain(config: NodeConfig) -> JsonRpcChainView:
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:
-    """Load the node's signing key; raise `UnsafeKeyFileError` if its file is invalid or not private."""
+    """Load the node's signing key; raise `SetupError` if its file is invalid or not private."""
     return read_key(config.key_file, config.wallet)
 
 

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import sha256_digest
-from contracts.errors import AdapterDigestMismatchError, NonFiniteError
+from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.proposal import decode_proposal, get_proposal_format
@@ -178,7 +178,9 @@ class AdapterLoader:
         data = fetch_file(self._transport, reference, size_bytes, self._folder)
         file = _File(sha256_digest(data), data)
         if digest not in (None, file.digest):
-            raise AdapterDigestMismatchError(f"the adapter's bytes do not have the digest {digest}")
+            raise InvalidAdapterError(
+                f"the adapter's bytes do not have the digest {digest}", "digest_mismatch"
+            )
         return self._keep(file)
 
     def _keep(self, file: _File) -> _File:

@@ -10,7 +10,8 @@ import pytest
 from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapterError, NonCanonicalFileError
+from contracts.errors import InvalidAdapterError
+from tests.support.errors import raises_invalid_adapter
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, make_adapter
 
 NAN = np.float16("nan").tobytes()
@@ -43,7 +44,7 @@ def test_chunked_validation_raises_the_same_error_as_decoding(
 
 def test_large_file_of_the_wrong_format_is_rejected_unread() -> None:
     chunks = (bytes(1 << 20) for _ in range(1 << 10))
-    with pytest.raises(NonCanonicalFileError, match="has 1073741824 bytes"):
+    with raises_invalid_adapter("not_canonical", match="has 1073741824 bytes"):
         MANIFEST.check_file(1 << 30, chunks)
     assert sum(1 for _ in chunks) == (1 << 10) - 1
 

@@ -10,17 +10,7 @@ from pydantic import ValidationError
 
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.digests import sha256_digest
-from contracts.errors import (
-    AdapterDigestMismatchError,
-    DtypeMismatchError,
-    InvalidAdapterError,
-    MissingTensorError,
-    NonCanonicalFileError,
-    NonFiniteError,
-    NotSafetensorsError,
-    ShapeMismatchError,
-    UnexpectedTensorError,
-)
+from tests.support.errors import raises_invalid_adapter
 
 MANIFEST = Manifest(
     tensors=(
@@ -58,25 +48,23 @@ def test_lazy_encoding_gives_the_same_file() -> None:
     tensors = good_tensors()
     slices = [(name, part) for name in sorted(tensors) for part in np.split(tensors[name].reshape(-1), [1])]
     assert b"".join(MANIFEST.encode_slices(slices)) == MANIFEST.encode(tensors)
-    with pytest.raises(MissingTensorError):
+    with raises_invalid_adapter("tensor_missing"):
         list(MANIFEST.encode_slices(slices[1:]))
 
 
 @pytest.mark.parametrize(
-    ("tensor", "error"),
+    ("tensor", "code"),
     [
-        (np.array([1, np.inf, 0], dtype=np.float32), NonFiniteError),
-        (np.zeros(4, dtype=np.float32), ShapeMismatchError),
-        (np.zeros(3, dtype=np.float16), DtypeMismatchError),
+        (np.array([1, np.inf, 0], dtype=np.float32), "not_finite"),
+        (np.zeros(4, dtype=np.float32), "wrong_shape"),
+        (np.zeros(3, dtype=np.float16), "wrong_dtype"),
     ],
 )
-def test_lazy_encoding_rejects_an_invalid_tensor(
-    tensor: FloatArray, error: type[InvalidAdapterError]
-) -> None:
+def test_lazy_encoding_rejects_an_invalid_tensor(tensor: FloatArray, code: str) -> None:
     tensors = good_tensors() | {"b.weight": tensor}
     chunks = MANIFEST.encode_slices(sorted(tensors.items()))
     written = [next(chunks), next(chunks)]
-    with pytest.raises(error):
+    with raises_invalid_adapter(code):
         next(chunks)
     assert b"".join(written) == MANIFEST.encode(good_tensors())[:-12]
 
@@ -99,7 +87,7 @@ def test_order_and_memory_layout_do_not_change_the_bytes() -> None:
 
 def test_manifest_is_derived_from_tensors() -> None:
     assert Manifest.from_tensors(good_tensors()) == MANIFEST
-    with pytest.raises(DtypeMismatchError, match="float64"):
+    with raises_invalid_adapter("wrong_dtype", match="float64"):
         Manifest.from_tensors({"a": np.zeros(2)})  # type: ignore[dict-item]
 
 
@@ -128,29 +116,29 @@ def _infinity(tensors: dict[str, FloatArray]) -> None:
 
 
 BREAKS = [
-    (_missing, MissingTensorError, "b.weight is missing"),
-    (_extra, UnexpectedTensorError, "'c.weight'"),
-    (_shape, ShapeMismatchError, r"\(3, 1\).*\(3,\)"),
-    (_dtype, DtypeMismatchError, "float16.*F32"),
-    (_nan, NonFiniteError, "b.weight holds NaN"),
-    (_infinity, NonFiniteError, "a.weight.*infinity"),
+    (_missing, "tensor_missing", "b.weight is missing"),
+    (_extra, "tensor_unexpected", "'c.weight'"),
+    (_shape, "wrong_shape", r"\(3, 1\).*\(3,\)"),
+    (_dtype, "wrong_dtype", "float16.*F32"),
+    (_nan, "not_finite", "b.weight holds NaN"),
+    (_infinity, "not_finite", "a.weight.*infinity"),
 ]
 
 
-@pytest.mark.parametrize(("damage", "error", "expected"), BREAKS)
+@pytest.mark.parametrize(("damage", "code", "expected"), BREAKS)
 def test_encode_and_decode_reject_tensors_that_violate_the_manifest(
-    damage: Callable[[dict[str, FloatArray]], None], error: type[InvalidAdapterError], expected: str
+    damage: Callable[[dict[str, FloatArray]], None], code: str, expected: str
 ) -> None:
     tensors = good_tensors()
     damage(tensors)
-    with pytest.raises(error, match=expected):
+    with raises_invalid_adapter(code, match=expected):
         MANIFEST.encode(tensors)
-    with pytest.raises(error, match=expected):
+    with raises_invalid_adapter(code, match=expected):
         MANIFEST.decode(safetensors.numpy.save(tensors))
 
 
 def test_a_wrong_digest_is_refused_before_anything_is_read() -> None:
-    with pytest.raises(AdapterDigestMismatchError):
+    with raises_invalid_adapter("digest_mismatch"):
         MANIFEST.decode(b"whatever", digest=sha256_digest(b"something else"))
 
 
@@ -169,7 +157,7 @@ def test_a_wrong_digest_is_refused_before_anything_is_read() -> None:
     ],
 )
 def test_malformed_safetensors_file_is_rejected(data: bytes) -> None:
-    with pytest.raises((NotSafetensorsError, MissingTensorError)):
+    with raises_invalid_adapter("not_safetensors", "tensor_missing"):
         MANIFEST.decode(data)
 
 
@@ -183,7 +171,7 @@ def test_malformed_safetensors_file_is_rejected(data: bytes) -> None:
     ids=["dtype", "name", "long"],
 )
 def test_error_for_a_hostile_file_is_short_and_has_no_control_characters(header: dict[str, object]) -> None:
-    with pytest.raises(NotSafetensorsError) as refusal:
+    with raises_invalid_adapter("not_safetensors") as refusal:
         MANIFEST.decode(with_header(json.dumps(header).encode(), bytes(4)))
     assert str(refusal.value).isprintable()
     assert len(str(refusal.value)) < 400
@@ -192,7 +180,7 @@ def test_error_for_a_hostile_file_is_short_and_has_no_control_characters(header:
 def test_a_truncated_or_extended_file_is_refused() -> None:
     data = MANIFEST.encode(good_tensors())
     for wrong in (data[:-1], data + b"\0"):
-        with pytest.raises(NotSafetensorsError):
+        with raises_invalid_adapter("not_safetensors"):
             MANIFEST.decode(wrong)
 
 
@@ -208,7 +196,7 @@ def test_non_canonical_encoding_is_rejected() -> None:
         with_header(header + b" " * 8, body),
         with_header(spaced + b" " * (-len(spaced) % 8), body),
     ):
-        with pytest.raises(NonCanonicalFileError):
+        with raises_invalid_adapter("not_canonical"):
             MANIFEST.decode(wrong)
 
 

@@ -11,15 +11,9 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.outer_optimiser import step
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS, AggregationRule, Momentum
-from contracts.errors import (
-    DtypeMismatchError,
-    FloatingPointModeError,
-    MissingTensorError,
-    NonFiniteError,
-    ShapeMismatchError,
-    UnexpectedTensorError,
-)
+from contracts.errors import FloatingPointModeError, NonFiniteError
 from contracts.protocol.messages import MAX_PROPOSERS
+from tests.support.errors import raises_invalid_adapter
 
 RULES = TypeAdapter[AggregationRule](AggregationRule)
 ALL_RULES: dict[str, dict[str, Any]] = {
@@ -226,19 +220,19 @@ def test_non_finite_values_are_rejected_in_any_position(name: str, place: int, b
 
 
 @pytest.mark.parametrize(
-    ("tensors", "error"),
+    ("tensors", "code"),
     [
-        ({}, MissingTensorError),
-        ({"w": np.zeros(2, np.float32), "x": np.zeros(1, np.float32)}, UnexpectedTensorError),
-        ({"w": np.zeros((2, 1), np.float32)}, ShapeMismatchError),
-        ({"w": np.zeros(2, np.float16)}, DtypeMismatchError),
-        ({"w": np.zeros(2, np.float64)}, DtypeMismatchError),
+        ({}, "tensor_missing"),
+        ({"w": np.zeros(2, np.float32), "x": np.zeros(1, np.float32)}, "tensor_unexpected"),
+        ({"w": np.zeros((2, 1), np.float32)}, "wrong_shape"),
+        ({"w": np.zeros(2, np.float16)}, "wrong_dtype"),
+        ({"w": np.zeros(2, np.float64)}, "wrong_dtype"),
     ],
 )
-def test_mismatched_contributions_are_rejected(tensors: Any, error: type[Exception]) -> None:
+def test_mismatched_contributions_are_rejected(tensors: Any, code: str) -> None:
     parent: Tensors = {"w": np.zeros(2, dtype=np.float32)}
     good = Contribution("0x01", "a", parent)
-    with pytest.raises(error):
+    with raises_invalid_adapter(code):
         aggregate(
             RULES.validate_python({"rule": "mean"}), [good, Contribution("0x02", "b", tensors)], parent=parent
         )

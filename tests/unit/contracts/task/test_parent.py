@@ -8,9 +8,10 @@ import pytest
 from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
-from contracts.errors import AdapterDigestMismatchError, InvalidAdapterError, InvalidTaskSpecError
+from contracts.errors import InvalidAdapterError, InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter, next_parent, read_parent
+from tests.support.errors import raises_invalid_adapter
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SPEC, make_adapter
 from tests.support.task_specs import changed
 
@@ -82,7 +83,7 @@ def test_unexpected_or_missing_momentum_is_rejected() -> None:
     proposal = make_adapter(1)
     with pytest.raises(InvalidAdapterError):
         read_parent(spec, sha256_digest(proposal), proposal)
-    with pytest.raises(AdapterDigestMismatchError):
+    with raises_invalid_adapter("digest_mismatch"):
         read_parent(spec, sha256_digest(proposal), result.data)
 
 

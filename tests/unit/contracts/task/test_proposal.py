@@ -14,9 +14,10 @@ from contracts.adapter.delta_file import MAGIC
 from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution, aggregate_slices
 from contracts.digests import sha256_digest
-from contracts.errors import AdapterDigestMismatchError, InvalidAdapterError
+from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.proposal import decode_proposal, get_proposal_format, open_proposal
+from tests.support.errors import raises_invalid_adapter
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import encode_proposal, task_spec
 
@@ -144,7 +145,7 @@ def test_weighted_proposal_starts_with_a_coarse_size(tmp_path: Path, compression
     check = partial(get_proposal_format(spec).check_file, digest=sha256_digest(data))
     check(len(data), [data])
     for corrupted in (bytes(8) + body, data[:8] + bytes(8) + body[8:]):
-        with pytest.raises(AdapterDigestMismatchError):
+        with raises_invalid_adapter("digest_mismatch"):
             check(len(data), [corrupted])
     for malformed in (body, data[:3], data + b"0"):
         file.write_bytes(malformed)

@@ -4,7 +4,7 @@ import pytest
 
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidMessageError, UnchangedAdapterError
+from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import recover_signer
@@ -141,7 +141,7 @@ def test_seal_must_match_the_opening_and_the_parent() -> None:
 
 @pytest.mark.parametrize("stage", ["train", "open"])
 def test_unchanged_parent_is_rejected_as_a_proposal(stage: str) -> None:
-    with pytest.raises(UnchangedAdapterError):
+    with pytest.raises(ProtocolError, check=lambda error: error.code == "wrong_parent"):
         check(reply(stage, adapter_digest=PARENT))
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from collegium.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
 from contracts.digests import sha256_digest
-from contracts.errors import MissingTensorError
+from tests.support.errors import raises_invalid_adapter
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
 from tier_global.coordinator.node_id_cache import NodeIdCache
@@ -77,7 +77,7 @@ def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
 
 def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
     folder, tensors = make_round_folder(tmp_path), MANIFEST.decode(INITIAL_ADAPTER)
-    with pytest.raises(MissingTensorError):
+    with raises_invalid_adapter("tensor_missing"):
         folder.files.write_adapter(MANIFEST, [("layer.b", tensors["layer.b"])])
     assert [path for path in folder.path.rglob("*") if path.is_file()] == []
     assert folder.files.write_adapter(MANIFEST, reversed(tensors.items())) == PARENT

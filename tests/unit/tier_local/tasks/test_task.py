@@ -15,8 +15,8 @@ import pytest
 
 import collegium
 from collegium import BuiltTask, InvalidInputError, Task
-from contracts.errors import AdapterDigestMismatchError
 from deploy.demo import random_llama
+from tests.support.errors import raises_invalid_adapter
 from tests.support.kind_data import make_table, write_rows
 from tier_local.data.tables import open_tables
 from tier_local.tasks.check import load_records, write_split
@@ -91,7 +91,7 @@ def test_a_built_folder_keeps_the_spec_and_the_terms(table: Task, tmp_path: Path
     with pytest.raises(InvalidInputError, match="initial_adapter_digest"):
         again.update(training={"seed": 2}).build(tmp_path / "other")
     built.adapter_file.write_bytes(b"other")
-    with pytest.raises(AdapterDigestMismatchError):
+    with raises_invalid_adapter("digest_mismatch"):
         BuiltTask.read(tmp_path)
 
 
