@@ -15,7 +15,6 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import webauthn
-from eth_utils.address import to_checksum_address
 from sqlalchemy import select
 from webauthn.helpers import (
     parse_authentication_credential_json,
@@ -34,13 +33,12 @@ from collegium.web.errors import (
 )
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.identity.challenges import Challenge, load_challenge_key, new_nonce, read_nonce
+from orchestrator.identity.challenges import Challenge, Challenges
 from orchestrator.identity.revocation import collect_issuers
-from orchestrator.identity.sessions import SESSION_S, find_session, store_session
+from orchestrator.identity.sessions import SESSION_S
 from orchestrator.identity.tables import PasskeyRecord, UserRecord
 from orchestrator.web.access.principal import Principal
 
-CHALLENGE_S = 300
 MAX_PASSKEYS = 10
 _MAX_ID_BYTES = 1023
 _ANYBODY = 0
@@ -78,7 +76,7 @@ class PasskeyService:
             rp_name="Collegium",
             user_name=user.name,
             user_id=str(user.id).encode(),
-            challenge=self._challenge(user.id),
+            challenge=self._challenges.issue(user.id).nonce.encode(),
             authenticator_selection=structs.AuthenticatorSelectionCriteria(
                 resident_key=structs.ResidentKeyRequirement.REQUIRED,
                 user_verification=structs.UserVerificationRequirement.REQUIRED,
@@ -114,7 +112,7 @@ class PasskeyService:
             user = self._owner(unit, session)
             if len(user.passkeys) >= MAX_PASSKEYS or len(made.credential_id) > _MAX_ID_BYTES:
                 raise ConflictError(f"you have {MAX_PASSKEYS} passkeys, or this one's id is too long")
-            self._consume(unit, challenge, session)
+            self._challenges.consume(unit, challenge, session)
             key, now_unix_s = made.credential_public_key, self.clock.now_unix_s()
             issuers = collect_issuers(unit, session, now_unix_s)
             unit.add(
@@ -127,7 +125,7 @@ class PasskeyService:
         """Return the WebAuthn authentication options, for any passkey of this hub."""
         options = webauthn.generate_authentication_options(
             rp_id=self._host,
-            challenge=self._challenge(_ANYBODY),
+            challenge=self._challenges.issue(_ANYBODY).nonce.encode(),
             user_verification=structs.UserVerificationRequirement.REQUIRED,
         )
         return json.loads(webauthn.options_to_json(options))
@@ -163,7 +161,7 @@ class PasskeyService:
             user.seen_unix_s = passkey.used_unix_s = self.clock.now_unix_s()
             passkey.sign_count = proved.new_sign_count
             holder = replace(user.holder("passkey", user.seen_unix_s + SESSION_S), passkey=passkey.id)
-            self._consume(unit, challenge, holder)
+            self._challenges.consume(unit, challenge, holder)
             set_audit_caller(holder.name, holder.role, holder.account)
         return holder
 
@@ -173,28 +171,16 @@ class PasskeyService:
             raise NotAllowedError("a passkey is added soon after signing in by a user's link or passkey")
         return user
 
-    def _challenge(self, user: int) -> bytes:
-        made = Challenge(_as_address(user), self.clock.now_unix_s() + CHALLENGE_S)
-        return new_nonce(self._key, made).encode()
-
-    def _verify_challenge(self, client_data: bytes, user: int) -> bytes:
+    def _verify_challenge(self, client_data: bytes, user: int) -> Challenge:
         """Return the challenge in the client data, or raise `ValueError` if it is foreign or expired."""
-        challenge = parse_client_data_json(client_data).challenge
-        made = read_nonce(self._key, challenge.decode()[:100])
-        if made is None or made.node != _as_address(user) or self.clock.now_unix_s() >= made.expires_unix_s:
+        challenge = self._challenges.read(parse_client_data_json(client_data).challenge.decode())
+        if challenge is None or challenge.subject != user:
             raise ValueError("another challenge")
         return challenge
 
-    def _consume(self, unit: UnitOfWork, challenge: bytes, holder: Principal) -> None:
-        if find_session(unit, "challenge", challenge.decode()) is not None:
-            raise UnauthenticatedError("this passkey response has already been used", code="bad_passkey")
-        now_unix_s = self.clock.now_unix_s()
-        met = Principal(holder.name, holder.role, now_unix_s + CHALLENGE_S)
-        store_session(unit, "challenge", challenge.decode(), met, now_unix_s)
-
-    def _expected(self, challenge: bytes) -> dict[str, Any]:
+    def _expected(self, challenge: Challenge) -> dict[str, Any]:
         return {
-            "expected_challenge": challenge,
+            "expected_challenge": challenge.nonce.encode(),
             "expected_rp_id": self._host,
             "expected_origin": self._origin,
             "require_user_verification": True,
@@ -210,11 +196,5 @@ class PasskeyService:
         return f"{url.scheme}://{url.netloc}".removesuffix({"https": ":443"}.get(url.scheme, ":80"))
 
     @cached_property
-    def _key(self) -> str:
-        # A separate key, so that node and passkey challenges are not interchangeable.
-        return f"passkey:{load_challenge_key(self.database)}"
-
-
-def _as_address(user: int) -> str:
-    """Encode a user id as an address, which is the subject field of a challenge."""
-    return to_checksum_address(user.to_bytes(20, "big"))
+    def _challenges(self) -> Challenges:
+        return Challenges(self.database, self.clock, "passkey")

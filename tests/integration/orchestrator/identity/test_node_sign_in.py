@@ -13,8 +13,8 @@ from collegium.chain.safe_web3 import Account
 from collegium.client.errors import HubRejectedError
 from contracts.protocol.messages import Rotation
 from contracts.protocol.sign_in import SignIn
-from orchestrator.identity.challenges import Challenge, new_nonce
-from orchestrator.identity.node_sign_in import CHALLENGE_S, TOKEN_S
+from orchestrator.identity.challenges import CHALLENGE_S, Challenges
+from orchestrator.identity.node_sign_in import TOKEN_S
 from tests.integration.orchestrator.governance.test_membership import NEW_KEY, header, signed
 from tests.support.databases import Databases, all_rows
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig, confirm_link
@@ -115,11 +115,11 @@ def test_wrong_signature_does_not_invalidate_the_challenge(rig: Rig) -> None:
     assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 201
 
 
-@pytest.mark.parametrize("change", ["node", "time", "mark", "case", "length"])
+@pytest.mark.parametrize("change", ["node", "time", "mark", "case", "length", "purpose"])
 def test_challenge_not_issued_by_the_hub_is_rejected(rig: Rig, change: str) -> None:
     """Otherwise a node could be tricked into signing today what is used next year."""
     sign_in_request = challenge(rig)
-    made = new_nonce("another key", Challenge(NODE.address, sign_in_request.expires_unix_s))
+    made = Challenges(rig.database, rig.clock, "passkey").issue(int(NODE.address, 16)).nonce
     place = {"node": 3, "time": 35, "mark": 60}.get(change)
     if place is not None:
         digit = "1" if sign_in_request.nonce[place] == "0" else "0"
