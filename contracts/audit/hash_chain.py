@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal, Self
 
 import rfc8785
 from pydantic import BaseModel, ConfigDict, Field
@@ -18,19 +18,39 @@ from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 
 MAX_SAFE_INTEGER = (1 << 53) - 1
 """The largest integer that canonical JSON represents exactly."""
+SafeInteger = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 
 TamperingKind = Literal["edited", "dropped", "inserted", "reordered", "replaced", "rewritten", "unanchored"]
 
 
-class ChainedRow(BaseModel):
-    """Base class for a row of a hash chain. Subclasses add the payload fields."""
+class LogModel(BaseModel):
+    """Base class of logged data. It is parsed strictly, so that it hashes as it was written."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
+
+
+class ChainedRow(LogModel):
+    """Base class for a row of a hash chain. Subclasses add the payload fields."""
 
     number: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
     previous_hash: Digest
     """Hash of the preceding row; zeros in the first row."""
     hash: Digest
+
+    @classmethod
+    def after(cls, previous: "ChainedRow | None", **payload: Any) -> Self:
+        """Build the row that appends ``payload`` after ``previous`` (None for an empty log)."""
+        number, previous_hash = (previous.number + 1, previous.hash) if previous else (1, ZERO_DIGEST)
+        draft = cls(**payload, number=number, previous_hash=previous_hash, hash=ZERO_DIGEST)
+        return draft.model_copy(update={"hash": draft.computed_hash()})
+
+    def follows(self, previous: "ChainedRow | None") -> bool:
+        """Return whether the row is unedited and links to ``previous``. Row numbers are not compared."""
+        previous_hash = previous.hash if previous else ZERO_DIGEST
+        try:
+            return self.previous_hash == previous_hash and self.hash == self.computed_hash()
+        except ValueError:  # a value that no valid row can have
+            return False
 
     def computed_hash(self) -> str:
         """Compute the hash of the row's contents. It equals ``hash`` unless the row was edited."""
@@ -49,16 +69,6 @@ class Tampering:
     first: int
     last: int
     sentence: str
-
-
-def next_number(previous: ChainedRow | None) -> int:
-    """Return the number of the log row after ``previous``, or 1 if ``previous`` is None."""
-    return 1 if previous is None else previous.number + 1
-
-
-def next_previous_hash(previous: ChainedRow | None) -> str:
-    """Return the hash that links a new log row to ``previous``: that row's hash, or zeros if it is None."""
-    return ZERO_DIGEST if previous is None else previous.hash
 
 
 def check_chain(rows: Sequence[ChainedRow], last_number: int = 0) -> tuple[Tampering, ...]:

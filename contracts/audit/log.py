@@ -9,17 +9,16 @@ from typing import IO, Annotated, Literal, Self
 
 from eth_abi.abi import encode
 from eth_utils.crypto import keccak
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+from pydantic import StringConstraints, ValidationError
 from pydantic_core import from_json
 
-from contracts.audit.hash_chain import MAX_SAFE_INTEGER, ChainedRow, next_number, next_previous_hash
-from contracts.digests import ZERO_DIGEST, Digest
+from contracts.audit.hash_chain import ChainedRow, LogModel, SafeInteger
+from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address
 from contracts.sanitize import describe_validation_error
 
 ShortText = Annotated[str, StringConstraints(min_length=1, max_length=200)]
-SafeInteger = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 AuditOutcome = Literal["done", "refused"]
 
 _MAX_LINE_BYTES = 1 << 16
@@ -31,10 +30,8 @@ class InvalidAuditRowError(ProtocolError):
     code = "invalid_audit_row"
 
 
-class AuditEntry(BaseModel):
+class AuditEntry(LogModel):
     """An operation that the hub performed or refused. Never contains secrets or request bodies."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
     time_unix_s: SafeInteger
     principal: ShortText
@@ -55,17 +52,6 @@ class AuditEntry(BaseModel):
 
 class AuditRow(ChainedRow, AuditEntry):
     """An audit entry with its row number and chain hashes."""
-
-    @classmethod
-    def after(cls, previous: "AuditRow | None", entry: AuditEntry) -> Self:
-        """Build the row that appends ``entry`` after ``previous`` (None for an empty log)."""
-        draft = cls(
-            **entry.model_dump(),
-            number=next_number(previous),
-            previous_hash=next_previous_hash(previous),
-            hash=ZERO_DIGEST,
-        )
-        return draft.model_copy(update={"hash": draft.computed_hash()})
 
     @classmethod
     def parse(cls, line: str | bytes) -> Self:

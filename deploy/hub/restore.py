@@ -227,5 +227,5 @@ def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) 
                 last = last.model_copy(update={"number": gap.last})
             entry = build_local_context(RESTORE).entry("done", now_unix_s)
             facts = {"reason": gap and gap.reason, "body_digest": f"0x{backup.database_sha256}"}
-            unit.add(AuditLogRow(**AuditRow.after(last, entry.model_copy(update=facts)).model_dump()))
+            unit.add(AuditLogRow(**AuditRow.after(last, **dict(entry) | facts).model_dump()))
     return gap

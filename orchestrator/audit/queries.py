@@ -47,7 +47,7 @@ class AuditRepository(Repository):
     def append(self, entry: AuditEntry) -> AuditRow:
         """Append an entry, chained to the previous row by its hash. Needs a write transaction."""
         # This transaction holds the write lock, so its own last row is the newest.
-        row = AuditRow.after(self._appended or self.last(), entry)
+        row = AuditRow.after(self._appended or self.last(), **dict(entry))
         self._session.add(AuditLogRow(**row.model_dump()))
         self._appended = row
         return row

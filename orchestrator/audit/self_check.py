@@ -10,7 +10,6 @@ from typing import Literal
 from sqlalchemy import delete, select
 
 from contracts.api.audit import AuditStateResponse
-from contracts.audit.hash_chain import next_number, next_previous_hash
 from contracts.audit.integrity import recorded_gaps
 from contracts.audit.log import AuditRow, epoch_root
 from contracts.protocol.terms import DAY_S
@@ -105,13 +104,11 @@ def _follow(check: AuditCheck, rows: list[AuditRow]) -> _Fault | None:
     if check.checked_rows and (before is None or before.number != check.checked_rows):
         return "missing", check.checked_rows
     for row in rows:
-        if row.number != next_number(before):
+        if row.number != check.checked_rows + 1:
             if before is None or not recorded_gaps((before, row), ()):
-                return "missing", next_number(before)
+                return "missing", check.checked_rows + 1
             check.lost_rows += row.number - before.number - 1
-        if not _is_as_written(row, before) or (
-            row.number == check.known_row and row.hash != check.known_hash
-        ):
+        if not row.follows(before) or (row.number == check.known_row and row.hash != check.known_hash):
             return "changed", row.number
         check.checked_rows, before = row.number, row
     if before is not None and before.number > check.known_row:
@@ -132,10 +129,3 @@ def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | N
         if len(sealed) == epoch.last - epoch.first + 1 and epoch_root(sealed) != epoch.root:
             return "changed", epoch.first
     return None
-
-
-def _is_as_written(row: AuditRow, before: AuditRow | None) -> bool:
-    try:
-        return row.previous_hash == next_previous_hash(before) and row.hash == row.computed_hash()
-    except ValueError:  # a value that no valid row can have
-        return False

@@ -109,7 +109,7 @@ def _grow(scenario: Scenario, services: Services) -> None:
             entry = AuditEntry(
                 time_unix_s=scenario.time_unix_s, operation="commit", outcome="done", task=TASK, **fields
             )
-            rows.append((last := AuditRow.after(last, entry)).model_dump())
+            rows.append((last := AuditRow.after(last, **dict(entry))).model_dump())
         unit.execute(insert(AuditLogRow), rows)
     for number in range(4, ROUNDS + 1):
         scenario.evaluate(number, min(number + 100, 239))

@@ -106,7 +106,9 @@ def cut(files: Files, rows: int, stated: int) -> Files:
 def rewritten(files: Files) -> Files:
     rows: list[AuditRow] = []
     for _ in range(8):
-        rows.append(AuditRow.after(rows[-1] if rows else None, ENTRY.model_copy(update={"principal": "eve"})))
+        rows.append(
+            AuditRow.after(rows[-1] if rows else None, **dict(ENTRY.model_copy(update={"principal": "eve"})))
+        )
     return files | {evidence.AUDIT_LOG: "".join(f"{row.line()}\n" for row in rows).encode()}
 
 

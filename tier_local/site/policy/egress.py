@@ -21,19 +21,19 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Self, TypeVar
 
 import rfc8785
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import Field, ValidationError
 
 from collegium.system.files import atomic_write, sync_folder, wait_for_lock
 from contracts.api.status import Privacy
 from contracts.audit.hash_chain import (
     MAX_SAFE_INTEGER,
     ChainedRow,
+    LogModel,
+    SafeInteger,
     Tampering,
     check_chain,
-    next_number,
-    next_previous_hash,
 )
-from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
+from contracts.digests import Digest, sha256_digest
 from contracts.job import JobKind
 from contracts.sanitize import describe_validation_error
 from contracts.task.privacy import DifferentialPrivacy
@@ -57,26 +57,21 @@ PayloadKind = Literal[
     "failure",
     "summary",
 ]
-_Count = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 
 
-class _Entry(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
-
-    time_unix_s: _Count
+class _Entry(LogModel):
+    time_unix_s: SafeInteger
     task_digest: Digest
     parent_digest: Digest
     policy_digest: Digest
     """Digest of the policy that was in force."""
 
 
-class Payload(BaseModel):
+class Payload(LogModel):
     """Size and digest of one item sent: an adapter's or gradient's canonical file, or else canonical JSON."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
-
     kind: PayloadKind
-    size_bytes: _Count
+    size_bytes: SafeInteger
     digest: Digest
 
     @classmethod
@@ -90,7 +85,7 @@ class TrainingEvent(_Entry):
     """Log entry for training that was started."""
 
     kind: Literal["training"] = "training"
-    steps: _Count
+    steps: SafeInteger
     """0 for a retry, whose steps an earlier row counts."""
 
 
@@ -117,7 +112,7 @@ class PrivacyEvent(_Entry):
     dataset: str
     settings: DifferentialPrivacy
     use: JobKind
-    count: _Count
+    count: SafeInteger
     """Training steps, or else jobs."""
     is_assumed: bool
     """Whether it stands for work whose own rows may have been lost with the machine."""
@@ -146,9 +141,7 @@ class EgressRow(ChainedRow):
     entry: Annotated[Entry, Field(discriminator="kind")]
 
 
-class _Head(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
-
+class _Head(LogModel):
     number: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
     hash: Digest
 
@@ -176,14 +169,7 @@ class EgressLog:
         Raises:
             PolicyRefusalError: The log cannot be written.
         """
-        previous = self._rows[-1] if self._rows else None
-        row = EgressRow(
-            number=next_number(previous),
-            previous_hash=next_previous_hash(previous),
-            hash=ZERO_DIGEST,
-            entry=entry,
-        )
-        row = row.model_copy(update={"hash": row.computed_hash()})
+        row = EgressRow.after(self._rows[-1] if self._rows else None, entry=entry)
         try:
             _write_all(self._descriptor, row.line().encode() + b"\n")
             os.fsync(self._descriptor)
@@ -283,8 +269,7 @@ class _IncrementalVerifier:
             return None
         rows = self._rows.copy()
         for row in _parse_rows(data[len(self._data) :], first_line=len(rows) + 1):
-            expected = (next_number(rows[-1]), next_previous_hash(rows[-1]), row.computed_hash())
-            if (row.number, row.previous_hash, row.hash) != expected:
+            if row.number != rows[-1].number + 1 or not row.follows(rows[-1]):
                 return None
             rows.append(row)
         return rows if _read_head(self._folder) == _Head(number=rows[-1].number, hash=rows[-1].hash) else None

@@ -492,7 +492,7 @@ def test_the_audit_log(scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyP
     with scenario.database.write() as unit:
         unit.add(AuditLogRow(**last.model_dump()))
     restored = entry.model_copy(update={"operation": RESTORE, "reason": Gap(8, 9).reason})
-    row = AuditRow.after(last, restored).model_copy(update={"number": 10})
+    row = AuditRow.after(last, **dict(restored)).model_copy(update={"number": 10})
     with scenario.database.write() as unit:
         unit.add(AuditLogRow(**row.model_dump() | {"hash": row.computed_hash()}))
     check_anew()

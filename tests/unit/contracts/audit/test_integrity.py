@@ -32,7 +32,7 @@ def rewrite_log(log: list[AuditRow], start: int) -> list[AuditRow]:
     for old in log[start - 1 :]:
         change = {"principal": "nobody"} if old.number == start else {}
         entry = ENTRY.model_copy(update={"time_unix_s": old.time_unix_s, **change})
-        forged.append(AuditRow.after(forged[-1] if forged else None, entry))
+        forged.append(AuditRow.after(forged[-1] if forged else None, **dict(entry)))
     return forged
 
 
@@ -117,7 +117,7 @@ def test_rewritten_log_does_not_match_the_anchors(start: int) -> None:
 
 
 def test_first_row_with_a_previous_hash_is_reported() -> None:
-    forged = AuditRow.after(LOG[0], ENTRY).model_copy(update={"number": 1})
+    forged = AuditRow.after(LOG[0], **dict(ENTRY)).model_copy(update={"number": 1})
     forged = forged.model_copy(update={"hash": forged.computed_hash()})
     assert forged.previous_hash != ZERO_DIGEST
     assert summarize_findings([forged]) == [("replaced", 1, 1)]
@@ -131,7 +131,7 @@ def make_restored_log(kept: int, goes_on_at: int, **changes: object) -> list[Aud
     """Return the first rows of the log, followed by a restore row."""
     facts = {"operation": "restore", "role": "host", "reason": Gap(kept + 1, goes_on_at - 1).reason}
     before = LOG[kept - 1].model_copy(update={"number": goes_on_at - 1})
-    return [*LOG[:kept], AuditRow.after(before, ENTRY.model_copy(update=facts | changes))]
+    return [*LOG[:kept], AuditRow.after(before, **dict(ENTRY.model_copy(update=facts | changes)))]
 
 
 def test_gap_is_accepted_only_if_a_restore_records_it_and_an_epoch_ends_there() -> None:

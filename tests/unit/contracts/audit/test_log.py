@@ -25,7 +25,7 @@ def rows(count: int) -> list[AuditRow]:
     log: list[AuditRow] = []
     for number in range(count):
         entry = ENTRY.model_copy(update={"time_unix_s": ENTRY.time_unix_s + number})
-        log.append(AuditRow.after(log[-1] if log else None, entry))
+        log.append(AuditRow.after(log[-1] if log else None, **dict(entry)))
     return log
 
 
