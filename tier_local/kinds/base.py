@@ -5,7 +5,7 @@ Code outside this package uses only this interface, and never tests which kind i
 
 from __future__ import annotations
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from contracts.task.data import Data
 from contracts.task.defaults import Settings
 from tier_local.data.layout import Layout
 from tier_local.data.records import InvalidRecordError, Message, Record
@@ -34,33 +35,6 @@ class EncodedDataset(Generic[ExampleT]):
     """Completion tokens of each record, before truncation; 0 if the model writes no text."""
     too_long: int
 
-    @classmethod
-    def build(
-        cls,
-        records: Sequence[Record],
-        encode: Callable[[Record], tuple[ExampleT, int] | None],
-        check_cancelled: Callable[[], None],
-        on_unusable: Callable[[str], None] | None,
-    ) -> EncodedDataset[ExampleT]:
-        """Implement `TaskKind.encode`. `encode` gives an example and its completion's length, if it fits."""
-        examples, kept, lengths, too_long = [], [], [], 0
-        for record in records:
-            check_cancelled()
-            try:
-                encoded = encode(record)
-            except (InvalidRecordError, InvalidInputError) as error:
-                if on_unusable is None:
-                    raise InvalidInputError(str(error)) from None
-                on_unusable(str(error))
-                continue
-            if encoded is None:
-                too_long += 1
-            else:
-                examples.append(encoded[0])
-                lengths.append(encoded[1])
-                kept.append(record)
-        return cls(examples, kept, lengths, too_long)
-
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset[ExampleT]:
         """Return a copy with only the examples whose flag in `permitted` is true.
 
@@ -73,6 +47,52 @@ class EncodedDataset(Generic[ExampleT]):
             completion_lengths=[self.completion_lengths[index] for index in kept],
             too_long=self.too_long + len(self.examples) - len(kept),
         )
+
+
+class RecordEncoder(ABC, Generic[ExampleT]):
+    """Converts a task's records to examples."""
+
+    data: Data
+
+    @abstractmethod
+    def encode_record(self, record: Record) -> tuple[ExampleT, int] | None:
+        """Return the example and its completion's length before truncation; None if it is too long."""
+
+    def encode(
+        self,
+        records: Sequence[Record],
+        check_cancelled: Callable[[], None] = lambda: None,
+        on_unusable: Callable[[str], None] | None = None,
+    ) -> EncodedDataset[ExampleT]:
+        """Convert records to examples.
+
+        Args:
+            records: Records of the task.
+            check_cancelled: Called before each record; may raise to abort.
+            on_unusable: If given, unusable records are skipped, and this is called with each reason.
+
+        Raises:
+            InvalidInputError: Only without `on_unusable`: a record is unusable, or all are too long.
+        """
+        examples, kept, lengths, too_long = [], [], [], 0
+        for record in records:
+            check_cancelled()
+            try:
+                encoded = self.encode_record(record)
+            except (InvalidRecordError, InvalidInputError) as error:
+                if on_unusable is None:
+                    raise InvalidInputError(str(error)) from None
+                on_unusable(str(error))
+                continue
+            if encoded is None:
+                too_long += 1
+            else:
+                examples.append(encoded[0])
+                lengths.append(encoded[1])
+                kept.append(record)
+        if not examples and on_unusable is None and self.data.max_tokens:
+            raise InvalidInputError(f"every record is longer than max_tokens ({self.data.max_tokens})")
+        return EncodedDataset(examples, kept, lengths, too_long)
 
 
 @dataclass(frozen=True)
@@ -161,7 +181,7 @@ class Inspection:
     is_skipped: bool = False
 
 
-class TaskKind(ModelLoader[ExampleT]):
+class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     """A kind of task, set up for one task's data section and base model. Get one from `load_kind`.
 
     To write a kind, subclass `collegium.plugin.ModuleKind`, which implements all of this from four
@@ -216,24 +236,6 @@ class TaskKind(ModelLoader[ExampleT]):
     def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
         """Estimate `weight_bytes`, `step_memory_bytes` and `step_core_seconds`; empty if they are unknown."""
         return {}
-
-    @abstractmethod
-    def encode(
-        self,
-        records: Sequence[Record],
-        check_cancelled: Callable[[], None] = lambda: None,
-        on_unusable: Callable[[str], None] | None = None,
-    ) -> EncodedDataset[ExampleT]:
-        """Convert records to examples.
-
-        Args:
-            records: Records of the task.
-            check_cancelled: Called before each record; may raise to abort.
-            on_unusable: If given, unusable records are skipped, and this is called with each reason.
-
-        Raises:
-            InvalidInputError: Only without `on_unusable`: a record is unusable.
-        """
 
     @abstractmethod
     def create_initial_adapter(self, draft: TaskSpec) -> Tensors:

@@ -289,16 +289,17 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     def _format_line(self, row: Fields) -> bytes:
         return json.dumps({"fields": self.prepare({name: row[name] for name in self.data.columns})}).encode()
 
-    def encode(
-        self,
-        records: Sequence[Record],
-        check_cancelled: Callable[[], None] = lambda: None,
-        on_unusable: Callable[[str], None] | None = None,
-    ) -> EncodedDataset[ArrayExample]:
-        """Convert records to examples with `parse`."""
-        return EncodedDataset.build(
-            records, lambda each: (self._encode_record(each), 0), check_cancelled, on_unusable
-        )
+    def encode_record(self, record: Record) -> tuple[ArrayExample, int]:
+        """Convert a record to an example with `parse`. It has no completion."""
+        assert record.fields is not None
+        try:
+            # The kind sees only the columns that the hospital approved with the task.
+            inputs, target = self.parse({column: record.fields[column] for column in self.data.columns})
+            return ArrayExample(_to_array(inputs), _to_array(target), record.stratum), 0
+        except Exception as error:  # A third party's code can raise anything, and quote the record.
+            if isinstance(error, InvalidRecordError) or is_out_of_memory(error):
+                raise
+            raise InvalidRecordError("the record", str(redact_error("parsing", error))) from None
 
     def load_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
@@ -349,7 +350,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     def parse_input(self, layout: FieldLayout, fields: Fields) -> tuple[ArrayExample, str | None]:
         """Convert a new row as in training, with the target from `fill_target`."""
         line, patient = self.parse_row(layout, self.fill_target(fields))
-        return self._encode_record(parse_record(line)), patient
+        return self.encode_record(parse_record(line))[0], patient
 
     def predict(
         self,
@@ -361,17 +362,6 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Run the model, and `decode` its outputs."""
         outputs, _ = model.collect_outputs(adapter, examples, progress)
         return list(map(dict, map(self.decode, outputs, examples)))
-
-    def _encode_record(self, record: Record) -> ArrayExample:
-        assert record.fields is not None
-        try:
-            # The kind sees only the columns that the hospital approved with the task.
-            inputs, target = self.parse({column: record.fields[column] for column in self.data.columns})
-            return ArrayExample(_to_array(inputs), _to_array(target), record.stratum)
-        except Exception as error:  # A third party's code can raise anything, and quote the record.
-            if isinstance(error, InvalidRecordError) or is_out_of_memory(error):
-                raise
-            raise InvalidRecordError("the record", str(redact_error("parsing", error))) from None
 
 
 class Classifier(ModuleKind[OptionsT]):

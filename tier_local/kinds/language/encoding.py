@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING
@@ -25,10 +25,17 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.task.data import ChoicesData, Data, TextData, require_language_data, uses_reasoning
+from contracts.task.data import (
+    ChoicesData,
+    Data,
+    LanguageData,
+    TextData,
+    require_language_data,
+    uses_reasoning,
+)
 from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.base import EncodedDataset
+from tier_local.kinds.base import RecordEncoder
 from tier_local.kinds.language.chat_templates import get_chat_template, has_reasoning_markup, split_reasoning
 from tier_local.models.tokenizer import get_control_tokens
 
@@ -121,7 +128,7 @@ class Batch:
         )
 
 
-class Encoder:
+class Encoder(RecordEncoder[Example]):
     """Tokenizer for the records of one task; applies the chat template and builds loss masks.
 
     Args:
@@ -133,9 +140,11 @@ class Encoder:
             completions.
     """
 
+    data: LanguageData
+
     def __init__(self, tokenizer: PreTrainedTokenizerFast, data: Data) -> None:
         data = require_language_data(data)
-        self._tokenizer, self._data = tokenizer, data
+        self._tokenizer, self.data = tokenizer, data
         self._template = (
             _FIXED_DATE_MACRO + get_chat_template(tokenizer, reasoning=uses_reasoning(data))
             if data.template == "model"
@@ -158,36 +167,19 @@ class Encoder:
                 "in its tokenizer_config.json, and add the model under a new name"
             )
 
-    def encode(
-        self,
-        records: Sequence[Record],
-        check_cancelled: Callable[[], None] = lambda: None,
-        on_unusable: Callable[[str], None] | None = None,
-    ) -> EncodedDataset[Example]:
-        """Tokenize records, truncating or skipping those longer than the task's `max_tokens`.
-
-        Args:
-            records: Records of the task.
-            check_cancelled: Called before each record; may raise to abort.
-            on_unusable: If given, records that the template rejects are skipped, and this is called with the
-                reason for each. The result may then be empty.
-
-        Raises:
-            InvalidInputError: Only without `on_unusable`: the template rejects a record, or all are too long.
-        """
-        found = EncodedDataset.build(records, self._encode_within_limit, check_cancelled, on_unusable)
-        if not found.examples and on_unusable is None:
-            raise InvalidInputError(f"every record is longer than max_tokens ({self._data.max_tokens})")
-        return found
+    def encode_record(self, record: Record) -> tuple[Example, int] | None:
+        """Tokenize a record, truncating or skipping one that is longer than the task's `max_tokens`."""
+        example = self.truncate(record, full := self.encode_untruncated(record))
+        return None if example is None else (example, int(full.loss_mask.sum()))
 
     def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
         """Tokenize `messages` followed by the generation prompt; return int32 ids of shape `(T,)`.
 
         In a classification task only the last message is used, as the `{text}` of the task's prompt.
         """
-        if isinstance(self._data, ChoicesData):
-            text = self._render_prompt(self._data, messages[-1].content)
-        elif isinstance(self._data, TextData):
+        if isinstance(self.data, ChoicesData):
+            text = self._render_prompt(self.data, messages[-1].content)
+        elif isinstance(self.data, TextData):
             text = self._escape(messages[-1].content)
         else:
             text = self._render(
@@ -205,9 +197,9 @@ class Encoder:
 
     def encode_untruncated(self, record: Record) -> Example:
         """Tokenize all of a record. Raises `InvalidInputError` if the template rejects it."""
-        if isinstance(self._data, ChoicesData):
+        if isinstance(self.data, ChoicesData):
             return Example.from_prompt(self.encode_prompt(record.messages), record.stratum)
-        if isinstance(self._data, TextData):
+        if isinstance(self.data, TextData):
             tokens = self._tokenize(self._append_eos(self._escape(record.messages[0].content)))[0]
             if len(tokens) < 2:
                 raise InvalidInputError("the record has no text")
@@ -220,15 +212,15 @@ class Encoder:
 
     def truncate(self, record: Record, full: Example) -> Example | None:
         """Fit the result of `encode_untruncated` into `max_tokens`; None if the record must be skipped."""
-        limit = self._data.max_tokens
+        limit = self.data.max_tokens
         if self.count_tokens(full) <= limit:
             return full
-        if self._data.too_long == "skip":
+        if self.data.too_long == "skip":
             return None
-        if not isinstance(self._data, ChoicesData):
+        if not isinstance(self.data, ChoicesData):
             cut = Example(full.input_ids[:limit], full.loss_mask[:limit], full.stratum)
             return cut if cut.loss_mask.any() else None
-        data, text = self._data, record.messages[-1].content
+        data, text = self.data, record.messages[-1].content
 
         def shorten(characters: int) -> Example:
             prompt = self._render_prompt(data, text[:characters])
@@ -237,11 +229,6 @@ class Encoder:
         # Characters do not map to tokens one to one, so bisect for the longest prefix that fits.
         characters = bisect_right(range(len(text)), limit, key=lambda n: self.count_tokens(shorten(n))) - 1
         return shorten(characters) if characters > 0 else None
-
-    def _encode_within_limit(self, record: Record) -> tuple[Example, int] | None:
-        """Return the example and its completion's length before truncation; None if it must be skipped."""
-        example = self.truncate(record, full := self.encode_untruncated(record))
-        return None if example is None else (example, int(full.loss_mask.sum()))
 
     def _encode_chat(self, record: Record) -> Example:
         """Tokenize a chat, training on every assistant turn."""
@@ -261,7 +248,7 @@ class Encoder:
                 has_stop = any(found.end() == end for found in self._control.finditer(full, start, end))
                 if not has_stop and (stop := self._control.match(full, end)):
                     end = stop.end()
-            elif is_last and uses_reasoning(self._data):
+            elif is_last and uses_reasoning(self.data):
                 raise InvalidInputError("the base model's thinking mode does not fit the record's last turn")
             elif is_last:
                 raise InvalidInputError(
@@ -284,7 +271,7 @@ class Encoder:
     def _check_reasoning(self, record: Record) -> None:
         for message in (each for each in record.messages if each.role == "assistant"):
             reasoning, response = split_reasoning(message.content)
-            if reasoning and not uses_reasoning(self._data):
+            if reasoning and not uses_reasoning(self.data):
                 raise InvalidInputError("the record has reasoning: set data.reasoning to true, or remove it")
             if reasoning and not response:
                 raise InvalidInputError("the record has reasoning, but no response after it")
@@ -352,9 +339,9 @@ class Encoder:
         return self._control.sub(lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:], text)
 
     def _with_system(self, messages: list[dict[str, str]]) -> list[dict[str, str]]:
-        if self._data.system is None or messages[0]["role"] == "system":
+        if self.data.system is None or messages[0]["role"] == "system":
             return messages
-        return [_message("system", self._data.system), *messages]
+        return [_message("system", self.data.system), *messages]
 
     def _render(self, messages: list[dict[str, str]], add_generation_prompt: bool = False) -> str:
         if self._template is None:
@@ -383,7 +370,7 @@ class Encoder:
         eos: str | None = self._tokenizer.eos_token
         if eos is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
             return text
-        return text.rstrip("\n") + eos if self._data.template == "plain" else text + eos
+        return text.rstrip("\n") + eos if self.data.template == "plain" else text + eos
 
     def _end_of_turn(self, text: str) -> int:
         """Return the offset where the last turn ends, excluding whitespace after its control token."""

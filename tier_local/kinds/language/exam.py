@@ -3,7 +3,7 @@
 Shapes: N questions.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -13,7 +13,6 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task.data import ChoicesData
 from tier_local.data.records import Message, Record
-from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import EncodedDataset, Inference
 from tier_local.kinds.language.encoding import Example
 from tier_local.kinds.language.kind import CausalLm
@@ -61,21 +60,11 @@ class MedicalExam(CausalLm):
         ]
         self._questions = dict(zip(self.records, benchmark.questions, strict=True))
 
-    def encode(
-        self,
-        records: Sequence[Record],
-        check_cancelled: Callable[[], None] = lambda: None,
-        on_unusable: Callable[[str], None] | None = None,
-    ) -> EncodedDataset[Example]:
-        """Tokenize the questions that leave room for a completion in both kinds of prompt."""
-        encoded, context = super().encode(records, check_cancelled, on_unusable), self.data.max_tokens
-        fits = [
-            max(example.length, len(self._encode_for_leaderboard(record))) + _COMPLETION_TOKENS <= context
-            for example, record in zip(encoded.examples, encoded.records, strict=True)
-        ]
-        if not any(fits):
-            raise InvalidInputError(f"every question exceeds the model's context length of {context} tokens")
-        return encoded.filter(fits)
+    def encode_record(self, record: Record) -> tuple[Example, int] | None:
+        """Tokenize a question, if it leaves room for a completion in both kinds of prompt."""
+        example = self.encoder.encode_untruncated(record)
+        longest = max(example.length, len(self._encode_for_leaderboard(record)))
+        return (example, 0) if longest + _COMPLETION_TOKENS <= self.data.max_tokens else None
 
     def infer(
         self,

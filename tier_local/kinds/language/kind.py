@@ -117,14 +117,9 @@ class CausalLm(TaskKind[Example]):
         weight_bytes = estimate_weight_bytes(self.model_folder, spec.base_model.precision)
         return {"weight_bytes": weight_bytes, "step_memory_bytes": memory_bytes, "step_core_seconds": core_s}
 
-    def encode(
-        self,
-        records: Sequence[Record],
-        check_cancelled: Callable[[], None] = lambda: None,
-        on_unusable: Callable[[str], None] | None = None,
-    ) -> EncodedDataset[Example]:
-        """Apply the chat template, tokenize, and build the loss masks."""
-        return self.encoder.encode(records, check_cancelled, on_unusable)
+    def encode_record(self, record: Record) -> tuple[Example, int] | None:
+        """Apply the chat template, tokenize, and build the loss mask."""
+        return self.encoder.encode_record(record)
 
     def load_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
@@ -220,15 +215,14 @@ class CausalLm(TaskKind[Example]):
             layout.parse_row(fields, with_target=False), stratum=anything, choice=(anything, anything)
         )
         record = RecordReader(self.data).record(row.to_json_line(self.data))
+        prompt = Example.from_prompt(self.encoder.encode_prompt(record.messages[:-1] or record.messages))
         if isinstance(self.data, ChoicesData):
-            examples = self.encode([record], on_unusable=_reject).examples
+            example = self.encoder.truncate(record, prompt)
         else:
-            prompt = self.encoder.encode_prompt(record.messages[:-1] or record.messages)
-            fits = len(prompt) < self.data.max_tokens
-            examples = [Example.from_prompt(prompt)] if fits else []
-        if not examples:
-            _reject(f"longer than max_tokens ({self.data.max_tokens})")
-        return examples[0], row.patient
+            example = prompt if prompt.length < self.data.max_tokens else None
+        if example is None:
+            raise InvalidRecordError("the record", f"longer than max_tokens ({self.data.max_tokens})")
+        return example, row.patient
 
     def predict(
         self,
@@ -300,10 +294,6 @@ class CausalLm(TaskKind[Example]):
             self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
             for tokens, limit in zip(completions, limits, strict=True)
         ]
-
-
-def _reject(reason: str) -> None:
-    raise InvalidRecordError("the record", reason)
 
 
 def _read_labels(

@@ -18,7 +18,7 @@ from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed, encode_proposal
 from tests.support.training_site import TrainingSite
 from tests.support.world_network import WorldNetwork
-from tier_local.kinds.language.encoding import Encoder
+from tier_local.kinds.base import RecordEncoder
 from tier_local.messages import is_failure
 from tier_local.training.learner import Learner
 
@@ -89,7 +89,7 @@ def test_model_and_tokens_are_reused_until_the_records_change(
 ) -> None:
     loads, encoded = (
         record_calls(monkeypatch, Learner, "__init__"),
-        record_calls(monkeypatch, Encoder, "encode"),
+        record_calls(monkeypatch, RecordEncoder, "encode"),
     )
     network = WorldNetwork(world, with_training(world, inner_rounds=3), hospitals=1)
     network.train(1)
