@@ -66,11 +66,9 @@ def load_exam(trained: AnyKind, name: str, file: Path) -> tuple[AnyKind, list[Re
     """
     from tier_local.kinds.language.exam import MedicalExam
     from tier_local.kinds.language.kind import CausalLm
-    from tier_local.kinds.language.medical_sets import MedicalSet, load_benchmark
+    from tier_local.kinds.language.medical_sets import load_benchmark
 
-    if name not in list(MedicalSet):
-        raise InvalidInputError(f"unknown medical set {name!r}; known: {', '.join(MedicalSet)}")
     if not isinstance(trained, CausalLm):
         raise InvalidInputError(f"a medical set needs a causal language model, not {trained.data.kind}")
-    exam = MedicalExam(trained, load_benchmark(file, MedicalSet(name)))
-    return exam, exam.records
+    records, labels = load_benchmark(file, name)
+    return MedicalExam(trained, labels), records

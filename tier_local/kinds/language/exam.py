@@ -12,13 +12,12 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task.data import ChoicesData
-from tier_local.data.records import Message, Record
+from tier_local.data.records import Record
 from tier_local.kinds.base import EncodedDataset, Inference
 from tier_local.kinds.language.encoding import Example
 from tier_local.kinds.language.kind import CausalLm
 from tier_local.kinds.language.medical_sets import (
     LEADERBOARD_BATCH_SIZE,
-    Benchmark,
     format_leaderboard_prompt,
     parse_leaderboard_completion,
 )
@@ -35,30 +34,22 @@ class MedicalExam(CausalLm):
 
     Args:
         trained: The kind of the task, whose base model and template the exam uses.
-        benchmark: The questions.
-
-    Attributes:
-        records: The questions as a test set.
+        labels: The possible answers.
     """
 
     data: ChoicesData
     proportions = ("accuracy", "leaderboard_accuracy")
 
-    def __init__(self, trained: CausalLm, benchmark: Benchmark) -> None:
+    def __init__(self, trained: CausalLm, labels: tuple[str, ...]) -> None:
         context = get_context_length(trained.model_folder) or _MAX_CONTEXT_TOKENS
         data = ChoicesData(
             kind="choices",
             template=trained.data.template,
-            labels=benchmark.labels,
+            labels=labels,
             max_tokens=min(context, _MAX_CONTEXT_TOKENS),
             stratum_weights="examples",
         )
         super().__init__(data, trained.model_folder)
-        self.records = [
-            Record((Message(role="user", content=each.prompt.rstrip()),), data.labels.index(each.label))
-            for each in benchmark.questions
-        ]
-        self._questions = dict(zip(self.records, benchmark.questions, strict=True))
 
     def encode_record(self, record: Record) -> tuple[Example, int] | None:
         """Tokenize a question, if it leaves room for a completion in both kinds of prompt."""
@@ -95,5 +86,5 @@ class MedicalExam(CausalLm):
         return dict(zip(self.proportions, (outputs == targets[:, None]).mean(axis=0), strict=True))
 
     def _encode_for_leaderboard(self, record: Record) -> NDArray[np.int32]:
-        prompt = format_leaderboard_prompt(self._questions[record])
+        prompt = format_leaderboard_prompt(record)
         return np.array(self.tokenizer(prompt).input_ids, dtype=np.int32)

@@ -11,12 +11,10 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from tier_local.data.records import InvalidRecordError
+from tier_local.data.records import InvalidRecordError, Message, Record
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 
@@ -33,75 +31,49 @@ _EXAM = (
     "medical guidelines."
 )
 
-
-class MedicalSet(StrEnum):
-    """A supported medical benchmark."""
-
-    PUBMEDQA = "pubmedqa"
-    MEDMCQA = "medmcqa"
-    MEDQA = "medqa"
-    CAREQA = "careqa"
-
-
 _INSTRUCTIONS = {
-    MedicalSet.PUBMEDQA: (
+    "pubmedqa": (
         "As an expert doctor in clinical science and medical knowledge, can you tell me if the following "
         "statement is correct? Answer yes, no, or maybe."
     ),
-    MedicalSet.MEDMCQA: _EXAM,
-    MedicalSet.MEDQA: (
+    "medmcqa": _EXAM,
+    "medqa": (
         "You are a medical doctor taking the US Medical Licensing Examination. You need to demonstrate your "
         "understanding of basic and clinical science, medical knowledge, and mechanisms underlying health, "
         "disease, patient care, and modes of therapy. Show your ability to apply the knowledge essential for "
         "medical practice. For the following multiple-choice question, select one correct answer from A to "
         "E. Base your answer on the current and standard practices referenced in medical guidelines."
     ),
-    MedicalSet.CAREQA: _EXAM,
+    "careqa": _EXAM,
 }
 
 
-@dataclass(frozen=True)
-class Question:
-    """A benchmark item: the prompt, including the instruction, and the correct label."""
-
-    prompt: str
-    label: str
-
-
-@dataclass(frozen=True)
-class Benchmark:
-    """A benchmark's questions and its possible labels: letters, or yes, no and maybe."""
-
-    questions: tuple[Question, ...]
-    labels: tuple[str, ...]
-
-
-def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
-    """Load the questions and labels of a medical benchmark, such as PubMedQA, from a local file.
+def load_benchmark(path: Path, name: str) -> tuple[list[Record], tuple[str, ...]]:
+    """Load a benchmark's questions as records, and its labels: letters, or yes, no and maybe.
 
     Raises:
-        InvalidInputError: The file is missing or empty, or a row is not in one of the benchmark's formats.
+        InvalidInputError: The name is unknown, the file is missing or empty, or a row is malformed.
     """
-    questions: list[Question] = []
-    max_options = 0
+    if name not in _INSTRUCTIONS:
+        raise InvalidInputError(f"unknown medical set {name!r}; known: {', '.join(_INSTRUCTIONS)}")
+    parse = _parse_pubmedqa if name == "pubmedqa" else _parse_multiple_choice
+    records, label_sets = [], set()
     for location, row in _rows(path):
         try:
-            body, options, answer = (
-                _parse_pubmedqa(row) if which is MedicalSet.PUBMEDQA else _parse_multiple_choice(row)
-            )
+            body, labels, answer = parse(row)
         except (ValueError, KeyError, TypeError):
-            raise InvalidInputError(f"{path} {location}: not in a known format of {which}") from None
-        max_options = max(max_options, options)
-        questions.append(Question(f"{_INSTRUCTIONS[which]}\n{body}\nThe answer is:\n", answer))
-    if not questions:
+            raise InvalidInputError(f"{path} {location}: not in a known format of {name}") from None
+        label_sets.add(labels)
+        prompt = f"{_INSTRUCTIONS[name]}\n{body}\nThe answer is:"
+        records.append(Record((Message(role="user", content=prompt),), answer))
+    if not records:
         raise InvalidInputError(f"{path} contains no question")
-    labels = _PUBMEDQA_LABELS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
-    return Benchmark(tuple(questions), labels)
+    return records, max(label_sets, key=len)
 
 
-def format_leaderboard_prompt(question: Question) -> str:
+def format_leaderboard_prompt(question: Record) -> str:
     """Wrap a benchmark question in the fixed ChatML-style prompt of the FlowerTune LLM Leaderboard."""
-    return f"<|im_start|>question\n{question.prompt}<|im_end|>\n<|im_start|>answer\n"
+    return f"<|im_start|>question\n{question.messages[0].content}\n<|im_end|>\n<|im_start|>answer\n"
 
 
 def parse_leaderboard_completion(completion: str, labels: Sequence[str]) -> str | None:
@@ -128,20 +100,20 @@ def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
         yield f"{file.unit} {row.number}", row.fields
 
 
-def _parse_pubmedqa(row: Mapping[str, Any]) -> tuple[str, int, str]:
-    """Return a PubMedQA row's contexts and question, the number of labels, and the correct label."""
+def _parse_pubmedqa(row: Mapping[str, Any]) -> tuple[str, tuple[str, ...], int]:
+    """Return a PubMedQA row's contexts and question, the labels, and the index of the correct one."""
     match row:
         case (
             {"QUESTION": str(question), "CONTEXTS": [*contexts], "final_decision": answer}
             | {"question": str(question), "context": {"contexts": [*contexts]}, "final_decision": answer}
             | {"question": str(question), "contexts": [*contexts], "answer": answer}
         ) if answer in _PUBMEDQA_LABELS:
-            return "\n".join([*contexts, question]), len(_PUBMEDQA_LABELS), answer
+            return "\n".join([*contexts, question]), _PUBMEDQA_LABELS, _PUBMEDQA_LABELS.index(answer)
     raise ValueError
 
 
-def _parse_multiple_choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
-    """Return a row's question with its options, the number of options, and the correct letter."""
+def _parse_multiple_choice(row: Mapping[str, Any]) -> tuple[str, tuple[str, ...], int]:
+    """Return a row's question with its options, their letters, and the index of the correct one."""
     match row:
         case {"opa": a, "opb": b, "opc": c, "opd": d, "cop": int(right)}:  # MedMCQA, counted from 0
             options = [a, b, c, d]
@@ -162,4 +134,4 @@ def _parse_multiple_choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
     if not question.endswith(("?", ".")):
         question += "?"
     lines = [f"{letter}. {option}" for letter, option in zip(_LETTERS, options, strict=False)]
-    return "\n".join([f"Question: {question}\n\nOptions:", *lines]), len(options), _LETTERS[right]
+    return "\n".join([f"Question: {question}\n\nOptions:", *lines]), tuple(_LETTERS[: len(options)]), right

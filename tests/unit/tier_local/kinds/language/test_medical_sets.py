@@ -8,7 +8,6 @@ import pytest
 
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.medical_sets import (
-    MedicalSet,
     format_leaderboard_prompt,
     load_benchmark,
     parse_leaderboard_completion,
@@ -17,19 +16,19 @@ from tier_local.kinds.language.medical_sets import (
 OPTIONS = ["Zinc", "Iron", "Lead", "Tin"]
 PROMPT = "Question: Which metal carries oxygen?\n\nOptions:\nA. Zinc\nB. Iron\nC. Lead\nD. Tin"
 QUESTION = {"question": "Which metal carries oxygen"}
-MCQ: dict[str, tuple[MedicalSet, dict[str, Any]]] = {
-    "ours": (MedicalSet.MEDMCQA, {"options": OPTIONS, "answer": "B"}),
+MCQ: dict[str, tuple[str, dict[str, Any]]] = {
+    "ours": ("medmcqa", {"options": OPTIONS, "answer": "B"}),
     "MedMCQA": (
-        MedicalSet.MEDMCQA,
+        "medmcqa",
         dict(zip(("opa", "opb", "opc", "opd"), OPTIONS, strict=True)) | {"cop": 1},
     ),
-    "CareQA": (MedicalSet.CAREQA, dict(zip(("op1", "op2", "op3", "op4"), OPTIONS, strict=True)) | {"cop": 2}),
+    "CareQA": ("careqa", dict(zip(("op1", "op2", "op3", "op4"), OPTIONS, strict=True)) | {"cop": 2}),
     "MedQA": (
-        MedicalSet.MEDQA,
+        "medqa",
         {"options": dict(zip("ABCD", OPTIONS, strict=True)), "answer": "Iron", "answer_idx": "B"},
     ),
     "MedQA of BigBio": (
-        MedicalSet.MEDQA,
+        "medqa",
         {
             "options": [{"key": key, "value": value} for key, value in zip("ABCD", OPTIONS, strict=True)],
             "answer": "Iron",
@@ -51,20 +50,19 @@ PUBMEDQA: dict[str, Any] = {
 def test_every_published_format_gives_the_same_prompt(form: str, tmp_path: Path) -> None:
     which, fields = MCQ[form]
     (tmp_path / "set.jsonl").write_text(json.dumps(QUESTION | fields) + "\n")
-    found = load_benchmark(tmp_path / "set.jsonl", which)
-    (question,) = found.questions
-    instruction, _, rest = question.prompt.partition("\n")
+    (question,), labels = load_benchmark(tmp_path / "set.jsonl", which)
+    instruction, _, rest = question.messages[0].content.partition("\n")
     assert instruction.startswith("You are a medical doctor")
-    assert rest == f"{PROMPT}\nThe answer is:\n"
-    assert (question.label, found.labels) == ("B", ("A", "B", "C", "D"))
+    assert rest == f"{PROMPT}\nThe answer is:"
+    assert (labels[question.stratum], labels) == ("B", ("A", "B", "C", "D"))
 
 
 @pytest.mark.parametrize("form", PUBMEDQA)
 def test_pubmedqa_prompt_includes_its_contexts(form: str, tmp_path: Path) -> None:
     (tmp_path / "set.json").write_text(json.dumps([PUBMEDQA[form]]))
-    (question,) = load_benchmark(tmp_path / "set.json", MedicalSet.PUBMEDQA).questions
-    assert question.prompt.endswith("\nOne.\nTwo.\nIs it so?\nThe answer is:\n")
-    assert question.label == "maybe"
+    (question,), labels = load_benchmark(tmp_path / "set.json", "pubmedqa")
+    assert question.messages[0].content.endswith("\nOne.\nTwo.\nIs it so?\nThe answer is:")
+    assert labels[question.stratum] == "maybe"
     assert format_leaderboard_prompt(question).startswith("<|im_start|>question\nAs an expert doctor")
     assert format_leaderboard_prompt(question).endswith("The answer is:\n<|im_end|>\n<|im_start|>answer\n")
 
@@ -72,7 +70,7 @@ def test_pubmedqa_prompt_includes_its_contexts(form: str, tmp_path: Path) -> Non
 def test_original_pubmedqa_file_is_keyed_by_id(tmp_path: Path) -> None:
     rows = {"123": PUBMEDQA["BigBio's"], "456": PUBMEDQA["BigBio's"]}
     (tmp_path / "ori_pqal.json").write_text(json.dumps(rows, indent=2))
-    assert len(load_benchmark(tmp_path / "ori_pqal.json", MedicalSet.PUBMEDQA).questions) == 2
+    assert len(load_benchmark(tmp_path / "ori_pqal.json", "pubmedqa")[0]) == 2
 
 
 @pytest.mark.parametrize("fields", [{"options": OPTIONS, "answer": "E"}, {"options": OPTIONS}, {}])
@@ -80,7 +78,7 @@ def test_unknown_format_is_rejected_with_its_line_number(fields: dict[str, Any],
     lines = [QUESTION | MCQ["ours"][1], QUESTION | fields]
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, lines)))
     with pytest.raises(InvalidInputError, match=r"line 2: .*medqa"):
-        load_benchmark(tmp_path / "set.jsonl", MedicalSet.MEDQA)
+        load_benchmark(tmp_path / "set.jsonl", "medqa")
 
 
 @pytest.mark.parametrize(
