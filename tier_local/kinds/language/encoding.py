@@ -40,7 +40,7 @@ from tier_local.kinds.language.chat_templates import get_chat_template, has_reas
 from tier_local.models.tokenizer import get_control_tokens
 
 if TYPE_CHECKING:
-    from transformers import PreTrainedTokenizerFast
+    from transformers import GenerationConfig, PreTrainedTokenizerFast
 
 PAD = -1
 """Padding value. It is not a valid token id, so that packing can skip these positions."""
@@ -194,6 +194,13 @@ class Encoder(RecordEncoder[Example]):
         text = self._append_eos(self._render([_message("user", _PROBE), _message("assistant", _PROBE)]))
         last = int(self._tokenize(text[: self._end_of_turn(text)])[0][-1])
         return last if last in self._tokenizer.added_tokens_decoder else None
+
+    def list_stop_tokens(self, generation: GenerationConfig) -> list[int]:
+        """Return the sorted ids that end a completion in the template, the tokenizer or a model's config."""
+        configured = generation.eos_token_id
+        found = {self.end_of_turn_token_id, self._tokenizer.eos_token_id}
+        found.update(configured if isinstance(configured, list) else [configured])
+        return sorted(token for token in found if token is not None)
 
     def encode_untruncated(self, record: Record) -> Example:
         """Tokenize all of a record. Raises `InvalidInputError` if the template rejects it."""

@@ -29,7 +29,6 @@ from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.language.chat_templates import get_chat_template
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.kinds.language.generation import get_stop_token_ids
 from tier_local.kinds.model_card import escape_markdown, write_model_card
 from tier_local.models.auto_class import AutoClassName, resolve_auto_class
 from tier_local.models.language_model import load_model_as_stored, load_model_for_merging
@@ -107,7 +106,7 @@ def _build_inference_config(
     encoder = Encoder(tokenizer, data)
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder, data)
     generation = copy.deepcopy(published)
-    stop_token_ids = get_stop_token_ids(tokenizer, encoder, published)
+    stop_token_ids = encoder.list_stop_tokens(published)
     # Transformers rejects an empty list. A classification task may have no stop token.
     generation.eos_token_id = stop_token_ids or None
     generation.pad_token_id = next(

@@ -14,45 +14,11 @@ from numpy.typing import NDArray
 from torch.nn.utils.rnn import pad_sequence
 from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
 
-from tier_local.kinds.language.encoding import PAD, Encoder
+from tier_local.kinds.language.encoding import PAD
 
 _BATCH_TOKENS = 16_384
 """Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
 _BATCH_ROWS = 64
-
-
-def get_stop_token_ids(
-    tokenizer: PreTrainedTokenizerFast, encoder: Encoder, generation: GenerationConfig
-) -> list[int]:
-    """Return the sorted ids of all tokens that end a completion.
-
-    Args:
-        tokenizer: Provides the EOS token.
-        encoder: Provides the chat template's end-of-turn token.
-        generation: The model's own generation config, which provides further EOS tokens.
-    """
-    configured = generation.eos_token_id
-    found = {
-        encoder.end_of_turn_token_id,
-        tokenizer.eos_token_id,
-        *(configured if isinstance(configured, list) else [configured]),
-    }
-    return sorted(token for token in found if token is not None)
-
-
-def build_greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
-    """Build a `GenerationConfig` for greedy decoding that overrides the model's own sampling settings."""
-    return GenerationConfig(
-        max_new_tokens=max_new_tokens,
-        do_sample=False,
-        temperature=1.0,
-        top_p=1.0,
-        top_k=50,
-        repetition_penalty=1.0,
-        eos_token_id=list(stop_token_ids),
-        # Any id works: padding is masked, and completions are cut at their stop token.
-        pad_token_id=stop_token_ids[0] if stop_token_ids else 0,
-    )
 
 
 def build_streamer(tokenizer: PreTrainedTokenizerFast, on_text: Callable[[str], None]) -> TextStreamer:
@@ -68,25 +34,38 @@ def build_streamer(tokenizer: PreTrainedTokenizerFast, on_text: Callable[[str], 
 def generate_completions(
     model: Any,
     prompts: Sequence[NDArray[np.int32]],
-    config: GenerationConfig,
+    max_new_tokens: int,
+    stop_token_ids: Sequence[int],
     progress: Callable[[int, int], None] = lambda *_: None,
     streamer: TextStreamer | None = None,
 ) -> list[list[int]]:
-    """Generate a completion for each prompt.
+    """Complete each prompt greedily, whatever the model's own sampling settings are.
 
     Args:
         model: A Transformers or PEFT model.
         prompts: Token ids of each prompt, int32 `(T,)`.
-        config: A config from `build_greedy_config`.
+        max_new_tokens: The maximum length of a completion.
+        stop_token_ids: The tokens that end one.
         progress: Called after each batch with `(prompts done, all prompts)`.
         streamer: Receives the tokens of a single prompt's completion.
 
     Returns:
         The token ids of each completion, without the stop token, in the order of `prompts`.
     """
+    config = GenerationConfig(
+        max_new_tokens=max_new_tokens,
+        do_sample=False,
+        temperature=1.0,
+        top_p=1.0,
+        top_k=50,
+        repetition_penalty=1.0,
+        eos_token_id=list(stop_token_ids),
+        # Any id works: padding is masked, and completions are cut at their stop token.
+        pad_token_id=stop_token_ids[0] if stop_token_ids else 0,
+    )
     completions: list[list[int]] = [[] for _ in prompts]
     done = 0
-    for indices in _batch_indices(prompts, config.max_new_tokens):
+    for indices in _batch_indices(prompts, max_new_tokens):
         rows = [torch.tensor(prompts[index], dtype=torch.long, device=model.device) for index in indices]
         input_ids_BT = pad_sequence(rows, batch_first=True, padding_value=PAD, padding_side="left")
         with torch.inference_mode():
@@ -97,7 +76,7 @@ def generate_completions(
                 streamer=streamer,
             )
         for index, row in zip(indices, output_ids[:, input_ids_BT.shape[1] :].tolist(), strict=True):
-            length = next((at for at, token in enumerate(row) if token in config.eos_token_id), len(row))
+            length = next((at for at, token in enumerate(row) if token in stop_token_ids), len(row))
             completions[index] = row[:length]
         done += len(indices)
         progress(done, len(prompts))

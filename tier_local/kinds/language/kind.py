@@ -286,10 +286,10 @@ class CausalLm(TaskKind[Example]):
         """Generate at most `limits[i]` tokens after `prompts[i]`, and decode them."""
         model.adapter.load(adapter)
         module: Any = model.adapter.module
-        stop_ids = generation.get_stop_token_ids(self.tokenizer, self.encoder, module.generation_config)
-        config = generation.build_greedy_config(max(limits, default=1), stop_ids)
+        stop_ids = self.encoder.list_stop_tokens(module.generation_config)
+        longest = max(limits, default=1)
         streamer = on_text and generation.build_streamer(self.tokenizer, on_text)
-        completions = generation.generate_completions(module, prompts, config, progress, streamer)
+        completions = generation.generate_completions(module, prompts, longest, stop_ids, progress, streamer)
         return [
             self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
             for tokens, limit in zip(completions, limits, strict=True)

@@ -5,7 +5,7 @@ import pytest
 from transformers import PreTrainedModel
 
 from deploy.demo import random_llama
-from tier_local.kinds.language.generation import build_greedy_config, generate_completions
+from tier_local.kinds.language.generation import generate_completions
 from tier_local.models.language_model import load_model_as_stored
 
 PROMPTS = [np.arange(start, start + length, dtype=np.int32) for start, length in ((5, 3), (40, 30), (90, 11))]
@@ -19,17 +19,16 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
 
 
 def test_completion_does_not_depend_on_the_rest_of_the_batch(model: PreTrainedModel) -> None:
-    how = build_greedy_config(12, stop_token_ids=[256])
-    together = generate_completions(model, PROMPTS, how)
-    assert together == [generate_completions(model, [prompt], how)[0] for prompt in PROMPTS]
+    together = generate_completions(model, PROMPTS, 12, [256])
+    assert together == [generate_completions(model, [prompt], 12, [256])[0] for prompt in PROMPTS]
     assert len({tuple(completion) for completion in together}) == len(PROMPTS)
 
 
 def test_completion_stops_at_an_end_token(model: PreTrainedModel) -> None:
-    whole = generate_completions(model, PROMPTS, build_greedy_config(12, stop_token_ids=[]))
+    whole = generate_completions(model, PROMPTS, 12, stop_token_ids=[])
     assert [len(completion) for completion in whole] == [12] * len(PROMPTS)
     end = whole[1][5]
-    cut = generate_completions(model, PROMPTS, build_greedy_config(12, stop_token_ids=[end]))
+    cut = generate_completions(model, PROMPTS, 12, stop_token_ids=[end])
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
@@ -38,8 +37,6 @@ def test_all_prompts_are_completed_and_counted(
 ) -> None:
     monkeypatch.setattr("tier_local.kinds.language.generation._BATCH_ROWS", 2)
     counted: list[tuple[int, ...]] = []
-    completions = generate_completions(
-        model, PROMPTS, build_greedy_config(2, stop_token_ids=[]), lambda *progress: counted.append(progress)
-    )
+    completions = generate_completions(model, PROMPTS, 2, [], lambda *progress: counted.append(progress))
     assert counted == [(2, 3), (3, 3)]
     assert all(completions)
