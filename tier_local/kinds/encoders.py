@@ -42,6 +42,8 @@ from tier_local.models.model_size import get_context_length
 from tier_local.training.adapters import AttachedAdapter
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
+_CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
+outputs = model(**tokenizer("Your text", truncation=True, return_tensors="pt")).logits"""
 _DEFAULT_TOKENS = 510
 _RESERVED_POSITIONS = 2
 """RoBERTa and ESM number their positions from 2."""
@@ -136,14 +138,8 @@ class _FineTuned(_TextEncoder[_OptionsT]):
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export for PEFT or Transformers."""
-        library, code = save_encoder(model, self._auto_class, options, folder)
         self._tokenizer.save_pretrained(folder)
-        usage = f"""```python
-{code}
-tokenizer = transformers.AutoTokenizer.from_pretrained(".")
-outputs = model(**tokenizer("Your text", truncation=True, return_tensors="pt")).logits
-```"""
-        return library, usage
+        return save_encoder(model, self._auto_class, _CALL, options, folder)
 
 
 class _SequenceClassifier(_TextEncoder[_OptionsT], Classifier[_OptionsT]):

@@ -39,6 +39,8 @@ from tier_local.models.model_files import IMAGE_PROCESSOR_FILE
 from tier_local.training.adapters import AttachedAdapter
 
 _AUTO_CLASS = "AutoModelForImageClassification"
+_CALL = """processor = transformers.ViTImageProcessorPil.from_pretrained(".")
+outputs = model(**processor(image, return_tensors="pt")).logits  # with `image` opened by Pillow"""
 _FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")
 _MIN_SIZE, _MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 8, 64, 224, 512
 _BRIGHTNESS_BINS = Bins([0.2, 0.4, 0.6, 0.8])
@@ -151,7 +153,6 @@ class ImageClassification(Classifier[ImageOptions]):
         if self.model_folder is None:
             description = "`inputs` holds bilinearly resized pixels from 0 to 1, and `outputs` the logits."
             return save_onnx(model, [channels, size, size], description, folder)
-        library, code = save_encoder(model, _AUTO_CLASS, options, folder)
         # This processor resizes without cropping, as training did.
         processor = {
             "image_processor_type": "ViTImageProcessor",
@@ -162,14 +163,7 @@ class ImageClassification(Classifier[ImageOptions]):
             "image_std": self._std,
         }
         atomic_write(folder / IMAGE_PROCESSOR_FILE, json.dumps(processor, indent=2).encode())
-        usage = f"""With `image` opened by Pillow:
-
-```python
-{code}
-processor = transformers.ViTImageProcessorPil.from_pretrained(".")
-outputs = model(**processor(image, return_tensors="pt")).logits
-```"""
-        return library, usage
+        return save_encoder(model, _AUTO_CLASS, _CALL, options, folder)
 
     def _read_pixels(self, fields: Fields) -> NDArray[np.uint8]:
         (column,), size = self.data.inputs, self.options.image_size

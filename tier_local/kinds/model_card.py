@@ -25,6 +25,32 @@ def escape_markdown(text: str) -> str:
     return re.sub(r"[\\`\[\]<>|]", r"\\\g<0>", sanitize_line(text))
 
 
+def format_transformers_usage(
+    auto_class: str, options: ExportOptions, call: str, **base_arguments: object
+) -> tuple[str, str]:
+    """Return the library that loads a Transformers model or a PEFT adapter, and an example in Markdown.
+
+    Args:
+        auto_class: The Transformers class that loads the model.
+        options: With `base`, the export is an adapter.
+        call: Python source that uses `model`.
+        **base_arguments: Further arguments with which an adapter's base model is loaded.
+    """
+    load = f"transformers.{auto_class}.from_pretrained"
+    if options.base is None:
+        return "transformers", f'```python\nimport transformers\n\nmodel = {load}(".")\n{call}\n```'
+    arguments = "".join(f", {name}={value!r}" for name, value in base_arguments.items())
+    usage = f"""```python
+import peft
+import transformers
+
+base = {load}({options.base!r}, revision={options.revision!r}{arguments})
+model = peft.PeftModel.from_pretrained(base, ".")
+{call}
+```"""
+    return "peft", usage
+
+
 def write_model_card(
     spec: TaskSpec,
     options: ExportOptions,

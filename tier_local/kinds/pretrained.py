@@ -13,6 +13,7 @@ from contracts.task.adapter import Adapter, Lora
 from contracts.task.tags import get_tags
 from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.model_card import format_transformers_usage
 from tier_local.models.auto_class import is_encoder, load_config
 from tier_local.models.language_model import disable_dropout, load_checkpoint
 from tier_local.training.adapters import AttachedAdapter, lora
@@ -62,30 +63,19 @@ def attach_to_encoder(model: nn.Module, adapter: Adapter, kind: str) -> Attached
     return ModuleWeights(model)
 
 
-def save_encoder(model: Any, auto_class: str, options: ExportOptions, folder: Path) -> tuple[str, str]:
-    """Write a PEFT adapter or a whole Transformers model; return the library, and code that loads it."""
+def save_encoder(
+    model: Any, auto_class: str, call: str, options: ExportOptions, folder: Path
+) -> tuple[str, str]:
+    """Implement `ModuleKind.save` with a PEFT adapter or a whole model. `call` is code that uses `model`."""
     is_adapter = isinstance(model, PeftModel)
     if not is_adapter or options.base is None:
         (model.merge_and_unload() if is_adapter else model).save_pretrained(folder)
-        return (
-            "transformers",
-            f'import transformers\n\nmodel = transformers.{auto_class}.from_pretrained(".")',
-        )
+        return format_transformers_usage(auto_class, ExportOptions(base=None), call)
     config = model.peft_config["default"]
     config.base_model_name_or_path, config.revision = options.base, options.revision
     model.save_pretrained(folder, save_embedding_layers=False)
-    code = f"""\
-import peft
-import transformers
-
-base = transformers.{auto_class}.from_pretrained(
-    {options.base!r},
-    revision={options.revision!r},
-    id2label={model.config.id2label!r},
-    ignore_mismatched_sizes=True,
-)
-model = peft.PeftModel.from_pretrained(base, ".")"""
-    return "peft", code
+    labels = model.config.id2label
+    return format_transformers_usage(auto_class, options, call, id2label=labels, ignore_mismatched_sizes=True)
 
 
 def _find_head(model: Any) -> list[str]:

@@ -29,14 +29,24 @@ from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.language.chat_templates import get_chat_template
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.kinds.model_card import escape_markdown, write_model_card
-from tier_local.models.auto_class import AutoClassName, resolve_auto_class
+from tier_local.kinds.model_card import escape_markdown, format_transformers_usage, write_model_card
+from tier_local.models.auto_class import resolve_auto_class
 from tier_local.models.language_model import load_model_as_stored, load_model_for_merging
 from tier_local.models.model_files import copy_licences
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import attach
 
 _PROBE = "x"
+_CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
+
+text = "Your prompt"
+messages = {messages}
+inputs = tokenizer.apply_chat_template(
+    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+)
+config = transformers.GenerationConfig.from_pretrained(".")
+output = model.generate(**inputs, generation_config=config)
+print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))"""
 
 
 def export_model(
@@ -68,8 +78,11 @@ def export_model(
         "training precision": spec.base_model.precision,
         "adapter": spec.adapter.method + (", merged into the model" if is_merged else ""),
     }
-    usage = _format_usage(data, resolve_auto_class(model.config), is_merged, _supports_system_role(tokenizer))
-    write_model_card(spec, options, facts, "transformers" if is_merged else "peft", usage, folder)
+    note, messages = _format_messages(data, _supports_system_role(tokenizer))
+    call = _CALL.format(messages=messages)
+    library, usage = format_transformers_usage(resolve_auto_class(model.config), options, call)
+    usage += f"\n\n{note}Always give your inference tool the generation config: it defines the stop tokens."
+    write_model_card(spec, options, facts, library, usage, folder)
 
 
 def _write_adapter(spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
@@ -152,50 +165,6 @@ def _supports_system_role(tokenizer: PreTrainedTokenizerFast) -> bool:
     except Exception:  # Templates are third-party code and can raise anything.
         return False
     return True
-
-
-def _format_loading_code(loader: AutoClassName, is_merged: bool) -> tuple[str, str]:
-    """Return the example's import lines and the lines that load the model."""
-    imports = f"from transformers import {loader}, AutoTokenizer, GenerationConfig"
-    if is_merged:
-        return imports, f"model = {loader}.from_pretrained(folder)"
-    if loader == "AutoModelForCausalLM":
-        return (
-            "from peft import AutoPeftModelForCausalLM\n"
-            "from transformers import AutoTokenizer, GenerationConfig",
-            "model = AutoPeftModelForCausalLM.from_pretrained(folder)",
-        )
-    return (
-        f"from peft import PeftConfig, PeftModel\n{imports}",
-        "peft = PeftConfig.from_pretrained(folder)\n"
-        f"base = {loader}.from_pretrained(peft.base_model_name_or_path, revision=peft.revision)\n"
-        "model = PeftModel.from_pretrained(base, folder)",
-    )
-
-
-def _format_usage(
-    data: LanguageData, loader: AutoClassName, is_merged: bool, supports_system_role: bool
-) -> str:
-    imports, loads = _format_loading_code(loader, is_merged)
-    note, messages = _format_messages(data, supports_system_role)
-    return f"""```python
-{imports}
-
-folder = "."  # where this file is
-{loads}
-tokenizer = AutoTokenizer.from_pretrained(folder)
-
-text = "Your prompt"
-messages = {messages}
-inputs = tokenizer.apply_chat_template(
-    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
-)
-config = GenerationConfig.from_pretrained(folder)
-output = model.generate(**inputs, generation_config=config)
-print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))
-```
-
-{note}Always pass the generation config to your inference tool: it defines the stop tokens."""
 
 
 def _format_messages(data: LanguageData, supports_system_role: bool) -> tuple[str, str]:
