@@ -26,7 +26,7 @@ from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import MIN_SHARED_RECORDS, TOKEN_BINS
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
-from tier_local.kinds.layers import HiddenSizes, Mlp, get_mlp_bias, save_onnx
+from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
 from tier_local.kinds.metrics import compute_entity_metrics
 from tier_local.kinds.module import (
     IGNORE_INDEX,
@@ -294,10 +294,6 @@ class EmbeddingClassification(_SequenceClassifier[EmbeddingOptions]):
         """Return the frozen base model with a new MLP."""
         encoder = load_encoder(self.model_folder, "AutoModel")
         return EmbeddingModel(encoder, self.options.hidden_sizes, len(self.labels))
-
-    def get_output_bias(self, model: nn.Module) -> Tensor | None:
-        """Return the last bias of the MLP."""
-        return get_mlp_bias(model)
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export the MLP to ONNX."""

@@ -31,7 +31,7 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import Bins
-from tier_local.kinds.layers import Mlp, get_mlp_bias, save_onnx
+from tier_local.kinds.layers import Mlp, save_onnx
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields
 from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, save_encoder
 from tier_local.models.auto_class import load_config
@@ -142,10 +142,6 @@ class ImageClassification(Classifier[ImageOptions]):
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the bin of an image's mean brightness."""
         return [_BRIGHTNESS_BINS.assign(float(example.inputs.mean()))]
-
-    def get_output_bias(self, model: nn.Module) -> Tensor | None:
-        """Return the last bias of the MLP, which a pretrained model lacks."""
-        return get_mlp_bias(model)
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export a pretrained model for PEFT or Transformers, and any other to ONNX."""

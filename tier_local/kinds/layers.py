@@ -48,11 +48,6 @@ class Standardize(nn.Module):
         return (values - self.mean) / self.std
 
 
-def get_mlp_bias(model: nn.Module) -> Tensor | None:
-    """Return the last bias of a model that ends with its only `Mlp`; None if it has no `Mlp`."""
-    return next((each[-1].get_parameter("bias") for each in model.modules() if isinstance(each, Mlp)), None)
-
-
 def save_onnx(model: nn.Module, shape: Sequence[int], description: str, folder: Path) -> tuple[str, str]:
     """Export a model to ONNX, and return the result for `ModuleKind.save`.
 

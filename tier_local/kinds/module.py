@@ -38,6 +38,7 @@ from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
+from tier_local.kinds.layers import Mlp
 from tier_local.kinds.metrics import compute_classification_metrics, decode_logits
 from tier_local.kinds.model_card import write_model_card
 from tier_local.kinds.sample import Sample, parse_data, select_columns, select_labels
@@ -195,7 +196,9 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
 
     def get_output_bias(self, model: nn.Module) -> Tensor | None:
         """Return the logits' bias, to which an export adds a site's offsets; None puts them in a file."""
-        return None
+        # The built-in models that have an `Mlp` end with it.
+        heads = (each for each in model.modules() if isinstance(each, Mlp))
+        return next((head[-1].get_parameter("bias") for head in heads), None)
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Write the trained model's files; return the library that loads them, and instructions for use."""

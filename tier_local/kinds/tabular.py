@@ -21,7 +21,7 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import MIN_SHARED_RECORDS, UNUSUAL_BINS, Scale
-from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, get_mlp_bias, save_onnx
+from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
 from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
@@ -125,10 +125,6 @@ class _Tabular(ModuleKind[_OptionsT]):
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the range or category of each of a row's values."""
         return list(map(_assign_bin, self._features.values(), example.inputs.tolist()))
-
-    def get_output_bias(self, model: nn.Module) -> Tensor | None:
-        """Return the last bias of the MLP."""
-        return get_mlp_bias(model)
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export to ONNX."""
