@@ -105,10 +105,6 @@ class _Line(_Part):
     @abstractmethod
     def to_record(self, stratum: int) -> Record: ...
 
-    @staticmethod
-    @abstractmethod
-    def export(record: Record, data: Data) -> dict[str, Any]: ...
-
 
 class _FieldsLine(_Line):
     fields: dict[str, Any]
@@ -125,11 +121,6 @@ class _FieldsLine(_Line):
     def to_record(self, stratum: int) -> Record:
         return Record((), stratum, self.patient_hash, self.fields)
 
-    @staticmethod
-    def export(record: Record, data: Data) -> dict[str, Any]:
-        assert record.fields is not None
-        return {column: record.fields[column] for column in data.columns}
-
 
 class _TextLine(_Line):
     text: StrictStr
@@ -142,10 +133,6 @@ class _TextLine(_Line):
     def to_record(self, stratum: int) -> Record:
         return Record((Message(role="user", content=self.text),), stratum, self.patient_hash)
 
-    @staticmethod
-    def export(record: Record, data: Data) -> dict[str, Any]:
-        return {"text": record.messages[0].content}
-
 
 class _ClassificationLine(_TextLine):
     label: StrictStr
@@ -155,10 +142,6 @@ class _ClassificationLine(_TextLine):
         if self.label not in strata:
             raise InvalidRecordError("label", "not one of the task's labels")
         return strata[self.label]
-
-    @staticmethod
-    def export(record: Record, data: Data) -> dict[str, Any]:
-        return {"text": record.messages[0].content, "label": get_strata(data)[record.stratum]}
 
 
 class _ChatLine(_Line):
@@ -182,10 +165,6 @@ class _ChatLine(_Line):
 
     def to_record(self, stratum: int) -> Record:
         return Record(self.messages, stratum, self.patient_hash)
-
-    @staticmethod
-    def export(record: Record, data: Data) -> dict[str, Any]:
-        return {"messages": [message.model_dump() for message in record.messages]}
 
 
 _LINE_TYPES: Mapping[RecordFormat, type[_Line]] = {
@@ -268,7 +247,12 @@ def parse_record(line: bytes) -> Record:
 
 def export_record(record: Record, data: Data) -> dict[str, Any]:
     """Return a record as a plugin sees it: without its patient, or columns that the task does not name."""
-    return _LINE_TYPES[data.tags.record_format].export(record, data)
+    if record.fields is not None:
+        return {column: record.fields[column] for column in data.columns}
+    if data.tags.record_format == "conversation":
+        return {"messages": [message.model_dump() for message in record.messages]}
+    label = {"label": data.labels[record.stratum]} if data.labels else {}
+    return {"text": record.messages[0].content} | label
 
 
 def names_patients(path: Path) -> bool:
