@@ -23,6 +23,7 @@ from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
 
 ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
+_Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 StratumWeights = Literal["equal", "examples"]
 LabelShares = dict[ShortName, Annotated[float, Field(ge=1e-9, le=1)]]
 
@@ -300,3 +301,29 @@ def get_label_shares(data: Data) -> tuple[float, ...] | None:
 def uses_reasoning(data: Data) -> bool:
     """Return whether a task trains the model in its thinking mode."""
     return isinstance(data, ChatData) and data.reasoning
+
+
+class ExampleRecord(SpecModel):
+    """A synthetic input and its completion or label, which all networks see. It is never trained on."""
+
+    text: _Text
+    completion: _Text
+
+
+def example_parts(data: Data, example: ExampleRecord) -> list[tuple[str, bool]]:
+    """Split a task's synthetic example record into the text segments that the trainer would see.
+
+    The chat template's markup is omitted, because it needs the tokenizer.
+
+    Returns:
+        ``(text, is_in_loss)`` pairs in order: the system message if any, the prompt, the completion.
+    """
+    data = require_language_data(data)
+    prompt, completion = example.text, example.completion
+    if isinstance(data, ChoicesData):
+        prompt, completion = (
+            data.prompt.replace("{text}", prompt),
+            data.completions[data.labels.index(completion)],
+        )
+    system = [] if data.system is None else [(data.system, False)]
+    return [*system, (prompt, isinstance(data, TextData)), (completion, True)]

@@ -32,8 +32,7 @@ from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
 from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
-from contracts.task.data import Data, get_strata, is_builtin_kind
-from contracts.task.example import ExampleRecord
+from contracts.task.data import Data, ExampleRecord, get_strata, is_builtin_kind
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, Training
 

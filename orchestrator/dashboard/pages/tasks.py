@@ -14,7 +14,7 @@ from contracts.audit.evidence import MEDIA_TYPE
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.task import TaskSpec
-from contracts.task.example import example_parts
+from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_task

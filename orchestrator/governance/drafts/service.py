@@ -21,7 +21,7 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.settlement import count_tolerated_dishonest
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from contracts.task.example import example_parts
+from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import (
     check_stored_adapter,
     check_stored_plugin,

@@ -9,8 +9,7 @@ import numpy as np
 import pytest
 from transformers import PreTrainedTokenizerFast
 
-from contracts.task.data import ChatData, ChoicesData
-from contracts.task.example import ExampleRecord, example_parts
+from contracts.task.data import ChatData, ChoicesData, ExampleRecord, example_parts
 from tests.support.chat_tokenizer import CHATML, COMPLETION_DEPENDENT_PREFIX, NO_SYSTEM, make_tokenizer
 from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError, PolicyRefusalError
