@@ -238,6 +238,12 @@ class CommandGroup(typer.Typer):
         super().__init__(no_args_is_help=True, add_completion=False, **options)
         self._translate_errors = translate_errors
 
+    def add_group(self, name: str, description: str) -> "CommandGroup":
+        """Add a subgroup that translates the same errors, and return it."""
+        group = CommandGroup(self._translate_errors, name=name, help=description)
+        self.add_typer(group)
+        return group
+
     def result_command(self, name: str) -> Callable[[Callable[..., CommandResult]], object]:
         """Return a decorator that wraps a function with `result_command` and registers it as `name`."""
         return lambda command: self.command(name)(result_command(command, self._translate_errors))

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from deploy.node.operations import Node
 
 app = CommandGroup(translate_errors, help=main.app.info.help)
-hospital_app = CommandGroup(translate_errors, help="List, add and remove the network's hospitals.")
+hospital_app = app.add_group("hospital", "List, add and remove the network's hospitals.")
 NameArgument = Annotated[str, typer.Argument(help="Name of the hospital.")]
 
 
@@ -323,7 +323,6 @@ def _open_node(config: Path | None) -> "Node":
     return Node(open_settings(config))
 
 
-app.add_typer(hospital_app, name="hospital")
 app.add_typer(build_token_app("node"), name="token")
 app.add_typer(build_maintenance_app("node", "deploy.node.maintenance"))
 app.add_typer(main.app)

@@ -3,20 +3,18 @@
 import tempfile
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO
+from typing import Annotated, BinaryIO
 
 import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, CommandGroup, CommandResult, bad_input, print_status
 from collegium.system.files import atomic_writer
+from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
+from contracts.audit.log import AuditRow, InvalidAuditRowError, read_rows
 from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_settings, open_hub
 from orchestrator.cli.inputs import parse_address, read_deployment_file, translate_file_errors
 from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
-
-if TYPE_CHECKING:
-    from contracts.audit.integrity import AnchoredEpoch
-    from contracts.audit.log import AuditRow
 
 app = CommandGroup(help="Export the hub's audit log and verify its integrity.")
 
@@ -71,8 +69,6 @@ def verify(
 
     Exit codes: 0 intact, 1 tampered with, 2 cannot be checked, 3 rows were lost in a restore.
     """
-    from contracts.audit.integrity import check_log, recorded_gaps
-
     if file is None and url is None and (settings := load_local_settings()) is not None:
         rpc_url, deployment = rpc_url or settings.rpc_url, deployment or settings.deployment_file
     # Read the chain first. Otherwise an epoch anchored in between would cover rows that were not read.
@@ -107,9 +103,7 @@ def verify(
 
 def _read_rows(
     file: Path | None, url: str | None, token_file: Path | None, from_database: bool
-) -> list["AuditRow"]:
-    from contracts.audit.log import InvalidAuditRowError, read_rows
-
+) -> list[AuditRow]:
     try:
         with tempfile.TemporaryFile() if file is None else file.open("rb") as opened:
             if file is None:
@@ -138,7 +132,7 @@ def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_da
         open_hub(url, token_file).export_audit_log(file)
 
 
-def _read_epochs(rpc_url: str, deployment: Path, anchored_by: list[str]) -> tuple["AnchoredEpoch", ...]:
+def _read_epochs(rpc_url: str, deployment: Path, anchored_by: list[str]) -> tuple[AnchoredEpoch, ...]:
     from collegium.chain.errors import ChainError
     from collegium.verify.anchors import read_anchors
 

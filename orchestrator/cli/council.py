@@ -1,17 +1,21 @@
 """`collegium council`: council members review and sign governance actions on their own machines.
 
 The hub may be compromised, so `show` and `sign` never contact it. They validate an action against the
-member's own deployment file and clock, and describe it from the signed fields alone.
+member's own deployment file and clock, and describe it from the signed fields alone. Payments go directly
+to the chain.
 """
 
 import json
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.chain.key_file import read_key
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.cli.output import (
@@ -23,20 +27,61 @@ from collegium.cli.output import (
     print_status,
 )
 from collegium.system.files import atomic_write
-from orchestrator.cli import inputs
+from contracts.protocol.governance_actions import (
+    CreateTask,
+    GovernanceAction,
+    GovernanceActionFile,
+    parse_call,
+)
+from contracts.protocol.signatures import derive_address, new_private_key
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import DeploymentOption, PayerContext
+from orchestrator.cli.inputs import (
+    TaskOption,
+    parse_address,
+    read_deployment_file,
+    read_file,
+    read_json_object,
+    translate_file_errors,
+)
 from orchestrator.cli.waiting import Wait, action_line, action_result
 
 if TYPE_CHECKING:
-    from contracts.protocol.governance_actions import GovernanceActionFile
+    from orchestrator.governance.council.payer import Payer
 
 app = CommandGroup(help="Governance actions. Each needs the signatures of k of the n council members.")
+treasury_app = app.add_group("treasury", "Fund tasks and settle payouts directly on chain, without the hub.")
 
+DeploymentOption = Annotated[
+    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="Your own copy of the deployment file.")
+]
+RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")]
+PayerOption = Annotated[
+    Path,
+    typer.Option("--payer-key-file", help="Key file of the paying account. Never use the relayer's key."),
+]
 FileArgument = Annotated[Path, typer.Argument(help="A governance action file.")]
 DigestArgument = Annotated[str, typer.Argument(help="The action's digest.")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
+
+
+@contextmanager
+def _open_payer(
+    rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption
+) -> Iterator["Payer"]:
+    """Yield the paying account, and translate chain errors raised in the block."""
+    from orchestrator.chain.ports import ChainError, ContractRevertError
+    from orchestrator.governance.council.payer import Payer
+
+    try:
+        yield Payer(rpc_url, read_deployment_file(deployment), _read_private_key(key_file))
+    except ContractRevertError as error:
+        raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
+    except ChainError as error:
+        raise CommandError(str(error), code="chain_error") from error
+
+
+PayerContext = Annotated[AbstractContextManager["Payer"], _open_payer]
 
 
 @app.result_command("key")
@@ -45,13 +90,11 @@ def key(out: OutOption) -> CommandResult:
 
     Never run this on the hub.
     """
-    from contracts.protocol.signatures import derive_address, new_private_key
-
     if not out.exists():
-        with inputs.translate_file_errors(out):
+        with translate_file_errors(out):
             out.parent.mkdir(parents=True, exist_ok=True)
             atomic_write(out, f"{new_private_key()}\n".encode(), is_private=True)
-    address = derive_address(inputs.read_private_key(out))
+    address = derive_address(_read_private_key(out))
     return CommandResult({"address": address}, f"{out} holds the key of {address}")
 
 
@@ -66,14 +109,7 @@ def draft(
     expires_in: Annotated[str, lifetime_option("the action")] = "7d",
 ) -> CommandResult:
     """Write a new governance action to a file. Works offline."""
-    from contracts.protocol.governance_actions import (
-        CreateTask,
-        GovernanceAction,
-        GovernanceActionFile,
-        parse_call,
-    )
-
-    contracts, now_unix_s = inputs.read_deployment_file(deployment), int(time.time())
+    contracts, now_unix_s = read_deployment_file(deployment), int(time.time())
     call = parse_call(kind, dict(map(_parse_field, fields)))
     if isinstance(call, CreateTask):
         call.terms.require_creatable(min_phase_s=contracts.min_phase_s, now_unix_s=now_unix_s)
@@ -114,7 +150,7 @@ def sign(
     """Show an action, ask for confirmation, and add your signature to its file. Works offline."""
     action_file = _validate(_read(file), deployment)
     if key_file is None and member and signature:
-        return _write(file, action_file.with_signature(inputs.parse_address(member), signature.lower()))
+        return _write(file, action_file.with_signature(parse_address(member), signature.lower()))
     if key_file is None or member or signature:
         raise bad_input("pass either --key-file, or --member and --signature", "bad_usage")
     return _write(file, _confirm_and_sign(action_file, key_file, yes))
@@ -143,7 +179,7 @@ def approve(
 def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerContext) -> CommandResult:
     """Send a fully signed action directly to the chain. Any account can pay the gas."""
     action_file = _read(file)
-    action_file.action.require_for(inputs.read_deployment_file(deployment))
+    action_file.action.require_for(read_deployment_file(deployment))
     with payer_context as payer:
         transaction = payer.execute(action_file)
     return CommandResult(
@@ -200,20 +236,27 @@ def discard(digest: DigestArgument, api: Hub) -> CommandResult:
     )
 
 
+def _read_private_key(file: Path) -> str:
+    """Read a private key from a key file; raise `CommandError` if it is invalid."""
+    try:
+        derive_address(key := read_key(file))
+    except ValueError as error:
+        raise bad_input(str(error), "bad_key_file") from error
+    return key
+
+
 def _parse_field(assignment: str) -> tuple[str, object]:
     name, _, value = assignment.partition("=")
     if name != "terms":
-        return name, inputs.parse_address(value) if value.startswith("0x") else value
-    return name, inputs.read_json_object(Path(value))
+        return name, parse_address(value) if value.startswith("0x") else value
+    return name, read_json_object(Path(value))
 
 
-def _read(file: Path) -> "GovernanceActionFile":
-    from contracts.protocol.governance_actions import GovernanceActionFile
-
-    return GovernanceActionFile.parse(inputs.read_file(file))
+def _read(file: Path) -> GovernanceActionFile:
+    return GovernanceActionFile.parse(read_file(file))
 
 
-def _fetch(api: Hub, digest: str) -> "GovernanceActionFile":
+def _fetch(api: Hub, digest: str) -> GovernanceActionFile:
     action_file = api.action(digest).file
     if action_file.action.digest != digest:
         raise CommandError(
@@ -222,10 +265,8 @@ def _fetch(api: Hub, digest: str) -> "GovernanceActionFile":
     return action_file
 
 
-def _confirm_and_sign(
-    action_file: "GovernanceActionFile", key_file: Path, yes: bool
-) -> "GovernanceActionFile":
-    private_key = inputs.read_private_key(key_file)
+def _confirm_and_sign(action_file: GovernanceActionFile, key_file: Path, yes: bool) -> GovernanceActionFile:
+    private_key = _read_private_key(key_file)
     print_status(_describe(action_file))
     if not yes:
         print_status("A signature cannot be revoked. Type yes to sign:")
@@ -234,15 +275,15 @@ def _confirm_and_sign(
     return action_file.signed(private_key)
 
 
-def _validate(action_file: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
-    action_file.action.require_for(inputs.read_deployment_file(deployment))
+def _validate(action_file: GovernanceActionFile, deployment: Path) -> GovernanceActionFile:
+    action_file.action.require_for(read_deployment_file(deployment))
     # The contract checks the expiry only on execution, so an action that expires far in the future could be
     # held back for years.
     action_file.action.require_current(int(time.time()))
     return action_file
 
 
-def _describe(file: "GovernanceActionFile") -> str:
+def _describe(file: GovernanceActionFile) -> str:
     signers = (
         f"Signed by the key of {each}."
         if file.is_signed_by_key(each)
@@ -252,10 +293,60 @@ def _describe(file: "GovernanceActionFile") -> str:
     return "\n".join((f"Governance action {file.action.digest}", *file.action.describe(), *signers))
 
 
-def _write(out: Path, file: "GovernanceActionFile") -> CommandResult:
-    with inputs.translate_file_errors(out):
+def _write(out: Path, file: GovernanceActionFile) -> CommandResult:
+    with translate_file_errors(out):
         atomic_write(out, file.to_json())
     data = {"action": file.action.digest, "file": str(out), "signed": list(file.signatures)}
     return CommandResult(
         data, f"wrote action {file.action.digest} with {len(file.signatures)} signatures to {out}"
     )
+
+
+@treasury_app.result_command("fund")
+def fund(
+    task: TaskOption,
+    amount: Annotated[int, typer.Option(min=1, help="Amount in base units of the token.")],
+    payer_context: PayerContext,
+) -> CommandResult:
+    """Pay into a task's reward pool before its first round. Every run pays again."""
+    with payer_context as payer:
+        payer.fund(task, amount)
+    return CommandResult(
+        {"task": task, "amount": str(amount)}, f"{payer.sender} paid {amount} for task {task}"
+    )
+
+
+@treasury_app.result_command("deposit")
+def deposit(
+    task: TaskOption,
+    node: Annotated[list[str], typer.Option(help="Address of a node that approved the task. Repeatable.")],
+    payer_context: PayerContext,
+) -> CommandResult:
+    """Top up nodes' collateral. What remains at the end is returned to each node's own account."""
+    nodes = dict.fromkeys(map(parse_address, node))
+    with payer_context as payer:
+        paid = {each: str(payer.deposit(task, each)) for each in nodes}
+    text = "\n".join(
+        f"deposited {amount} for {each}; its collateral is complete" for each, amount in paid.items()
+    )
+    return CommandResult({"task": task, "deposited": paid}, text)
+
+
+@treasury_app.result_command("settle")
+def settle(
+    task: TaskOption,
+    payer_context: PayerContext,
+    funder: Annotated[
+        list[str] | None, typer.Option(help="Another funder to refund besides the payer. Repeatable.")
+    ] = None,
+) -> CommandResult:
+    """Settle a task's rounds and send the payouts that are due. A running hub does this automatically."""
+    from orchestrator.chain.outbox.rules import call_kind
+
+    items = []
+    with payer_context as payer:
+        for call, refusal in payer.settle(task, [payer.sender, *map(parse_address, funder or ())]):
+            items.append({"kind": call_kind(call), **vars(call), "refused": refusal})
+            fields = ", ".join(f"{name} {value}" for name, value in vars(call).items())
+            print_status(f"{call_kind(call)}, {fields}: {f'refused ({refusal})' if refusal else 'done'}")
+    return CommandResult({"items": items}, f"no more payouts are due for task {task}")

@@ -1,31 +1,21 @@
-"""Shared options and input parsing: files, addresses, keys and the account that pays for gas."""
+"""Shared options and input parsing: files and addresses."""
 
 import json
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.chain.key_file import read_key
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input
+from collegium.cli.output import bad_input
 from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 
 if TYPE_CHECKING:
     from contracts.protocol.deployment import Deployment
-    from orchestrator.governance.council.payer import Payer
 
-DeploymentOption = Annotated[
-    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="Your own copy of the deployment file.")
-]
-RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")]
-PayerOption = Annotated[
-    Path,
-    typer.Option("--payer-key-file", help="Key file of the paying account. Never use the relayer's key."),
-]
+
 TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, help="The task ID.")]
 
 
@@ -73,17 +63,6 @@ def read_deployment_file(file: Path) -> "Deployment":
     return Deployment.parse(read_file(file))
 
 
-def read_private_key(file: Path) -> str:
-    """Read a private key from a key file; raise `CommandError` if it is invalid."""
-    from contracts.protocol.signatures import derive_address
-
-    try:
-        derive_address(key := read_key(file))
-    except ValueError as error:
-        raise bad_input(str(error), "bad_key_file") from error
-    return key
-
-
 def parse_address(text: str) -> str:
     """Return a user-supplied Ethereum address in checksum form.
 
@@ -96,22 +75,3 @@ def parse_address(text: str) -> str:
     if is_mistyped or not address.is_address(text):
         raise bad_input(f"{text} is not a valid address, or its checksum is wrong", "bad_address")
     return address.to_checksum_address(text)
-
-
-@contextmanager
-def _open_payer(
-    rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption
-) -> Iterator["Payer"]:
-    """Yield the paying account, and translate chain errors raised in the block."""
-    from orchestrator.chain.ports import ChainError, ContractRevertError
-    from orchestrator.governance.council.payer import Payer
-
-    try:
-        yield Payer(rpc_url, read_deployment_file(deployment), read_private_key(key_file))
-    except ContractRevertError as error:
-        raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
-    except ChainError as error:
-        raise CommandError(str(error), code="chain_error") from error
-
-
-PayerContext = Annotated[AbstractContextManager["Payer"], _open_payer]

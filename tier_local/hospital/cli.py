@@ -35,8 +35,7 @@ if TYPE_CHECKING:
 app = CommandGroup(translate_errors, help="Set up, check and run a hospital's site.")
 app.add_typer(build_token_app("hospital"), name="token")
 app.add_typer(build_maintenance_app("hospital", "tier_local.hospital.maintenance"))
-plugin_app = CommandGroup(translate_errors, help="Approve, list and revoke the code that tasks bring.")
-app.add_typer(plugin_app, name="plugin")
+plugin_app = app.add_group("plugin", "Approve, list and revoke the code that tasks bring.")
 
 _MAX_OPT_OUT_BYTES = 256 << 20
 SpecOption = Annotated[

@@ -1,0 +1,348 @@
+"""`collegium admin`: enrolments, API tokens, dashboard sign-ins and webhooks.
+
+The secrets of invites, tokens and webhooks are written to private files and never printed.
+"""
+
+from collections.abc import Callable
+from contextlib import closing
+from datetime import UTC, datetime
+from itertools import islice
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import urljoin
+
+import typer
+
+from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
+from collegium.cli.profile import TOKEN_FILE, write_profile
+from collegium.system.files import atomic_writer
+from contracts.api.enrolment import EnrolmentResponse, InviteResponse
+from contracts.api.events import DeliveryResponse, WebhookSecretResponse
+from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
+from contracts.protocol.invite import Invite
+from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, load_local_settings, open_hub
+from orchestrator.cli.inputs import read_deployment_file, read_file, translate_file_errors
+from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
+from orchestrator.cli.waiting import Wait, action_result
+
+app = CommandGroup(help="Manage enrolments, API tokens, sign-ins and webhooks.")
+enrolment_app = app.add_group("enrolment", "Invite networks and review their enrolments.")
+sessions_app = app.add_group("sessions", "List and end dashboard sessions.")
+tokens_app = app.add_group("tokens", "Create, list, rotate and revoke API tokens.")
+webhooks_app = app.add_group("webhooks", "Manage webhooks and inspect their deliveries.")
+
+
+EnrolmentArgument = Annotated[int, typer.Argument(min=1, help="The enrolment ID.")]
+OutOption = Annotated[Path, typer.Option("--out", help="File to write the secret to.")]
+TokenOption = Annotated[int, typer.Option("--token", min=1, help="The token ID, as `list` shows it.")]
+WebhookOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook ID.")]
+
+
+@enrolment_app.result_command("invite")
+def invite(
+    name: Annotated[str, typer.Option(help="The network's name.")],
+    group: Annotated[
+        int,
+        typer.Option(min=1, help="A new group ID (from 1), or an existing one whose owner has consented."),
+    ],
+    out: Annotated[Path, typer.Option(help="New file for the invite, readable only by you.")],
+    api: Hub,
+    expires_in: Annotated[str, lifetime_option("the invite")] = "72h",
+) -> CommandResult:
+    """Create an invite for one network. It contains a secret, so send it over a confidential channel."""
+    if out.exists():
+        raise bad_input(f"{out} already exists; choose a new file for the invite", "bad_file")
+    hub = load_hub_settings()
+    if hub.public_url is None:
+        raise bad_input("an invite needs the hub's address: set public_url in hub.toml", "bad_settings")
+    ca = read_file(hub.ca_file).decode() if hub.ca_file else None
+    template = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
+    ttl_s = parse_lifetime_s(expires_in, "30d")
+    data = _write_secret(
+        lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, template.to_json_with_secret
+    )
+    return CommandResult(data, f"wrote the invite for {name} to {out}; it expires in {expires_in}")
+
+
+@enrolment_app.result_command("list")
+def list_enrolments(api: Hub) -> CommandResult:
+    """List the enrolments that networks have submitted."""
+    return list_result(api.enrolments(), _format_enrolment, "no enrolments found")
+
+
+@enrolment_app.result_command("approve")
+def approve_enrolment(
+    number: EnrolmentArgument,
+    api: Hub,
+    check_number: Annotated[
+        str | None, typer.Option(help="The 30-digit check number, which the network tells you out of band.")
+    ] = None,
+    wait_s: Wait = None,
+) -> CommandResult:
+    """Approve an enrolment and draft the governance action that admits its node."""
+    if (action := api.approve_enrolment(number, check_number).action) is None:
+        return CommandResult({"action": None}, f"approved enrolment {number}; its node is already admitted")
+    return action_result(api, api.action(action), wait_s)
+
+
+@enrolment_app.result_command("refuse")
+def refuse_enrolment(
+    number: EnrolmentArgument,
+    reason: Annotated[str, typer.Option(help="The reason, stored with the enrolment.")],
+    api: Hub,
+) -> CommandResult:
+    """Refuse an enrolment. The network needs a new invite to apply again."""
+    refused = api.refuse_enrolment(number, reason)
+    return CommandResult({"enrolment": number, "status": refused.status}, f"refused enrolment {number}")
+
+
+@enrolment_app.result_command("end")
+def end_enrolment(number: EnrolmentArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
+    """End a network's approved enrolment, so that its name can be used again.
+
+    If its node is admitted, also drafts the governance action that removes it from the consortium.
+    """
+    if (action := api.end_enrolment(number).action) is None:
+        return CommandResult({"action": None}, f"ended enrolment {number}; its node is not admitted")
+    return action_result(api, api.action(action), wait_s)
+
+
+def _format_enrolment(each: EnrolmentResponse) -> str:
+    statement = each.statement
+    flower = "with" if statement.flower_key else "no"
+    text = f"{each.id}  {statement.network}  account {statement.node}, signing key {statement.signer}"
+    return f"{text}, {flower} Flower key, certificate {statement.certificate}: {each.status}"
+
+
+@sessions_app.result_command("list")
+def list_sessions(api: Hub) -> CommandResult:
+    """List the active dashboard sessions. Needs an admin or auditor token."""
+    return list_result(api.sessions(), _format_session, "no active sessions")
+
+
+@sessions_app.result_command("end")
+def end_session(
+    number: Annotated[int, typer.Option("--session", min=1, help="The session ID, as `list` shows it.")],
+    api: Hub,
+) -> CommandResult:
+    """End a dashboard session immediately. Needs an admin token."""
+    api.end_session(number)
+    return CommandResult({"session": number}, f"ended session {number}")
+
+
+def _format_session(session: SessionResponse) -> str:
+    expires = datetime.fromtimestamp(session.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    node = f" of {session.node}" if session.node else ""
+    return f"{session.session}  {session.name}: {session.role}{node}, expires {expires}"
+
+
+@tokens_app.result_command("create")
+def create_token(
+    name: Annotated[str, typer.Option(help="A name that says what the token is for.")],
+    role: Annotated[str, typer.Option(help="admin, operator, auditor or coordinator.")],
+    out: OutOption,
+    api: Hub,
+    node: Annotated[str | None, typer.Option(help="For the operator role: the node's address.")] = None,
+    operation: Annotated[
+        list[str] | None, typer.Option(help="Restrict the token to this API operation. Repeatable.")
+    ] = None,
+    expires_in: Annotated[str, lifetime_option("the token")] = "90d",
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Allow only operations that change nothing.")
+    ] = False,
+    as_profile: Annotated[
+        bool, typer.Option("--as-profile", help="Make --out a folder for `collegium --profile` (on the hub).")
+    ] = False,
+) -> CommandResult:
+    """Create an API token. It cannot have more permissions than the token that creates it."""
+    ttl_s = parse_lifetime_s(expires_in, "366d")
+    if as_profile:
+        _write_hub_profile(out)
+        out /= TOKEN_FILE
+    created = _write_secret(
+        lambda: api.create_token(
+            name, role, ttl_s=ttl_s, node=node, operations=operation or None, read_only=read_only
+        ),
+        out,
+    )
+    return CommandResult(created, f"wrote token {created['token']} ({name}, {role}) to {out}")
+
+
+@tokens_app.result_command("list")
+def list_tokens(api: Hub) -> CommandResult:
+    """List the tokens that have not been revoked."""
+    return list_result(api.tokens(), _format_token, "no tokens found")
+
+
+@tokens_app.result_command("rotate")
+def rotate_token(
+    out: OutOption,
+    api: Hub,
+    number: Annotated[
+        int | None, typer.Option("--token", min=1, help="The token ID. Default: the token in use.")
+    ] = None,
+) -> CommandResult:
+    """Replace a token's secret. The old secret stops working immediately."""
+    token_id = api.current_token().token if number is None else number
+    created = _write_secret(lambda: api.rotate_token(token_id), out)
+    return CommandResult(created, f"wrote the new secret of token {token_id} to {out}")
+
+
+@tokens_app.result_command("revoke")
+def revoke_token(number: TokenOption, api: Hub) -> CommandResult:
+    """Revoke a token and every credential derived from it."""
+    api.revoke_token(number)
+    return CommandResult({"token": number}, f"revoked token {number} and every credential derived from it")
+
+
+def _write_secret(
+    create_secret: Callable[[], TokenSecretResponse | WebhookSecretResponse | InviteResponse],
+    out: Path,
+    format_secret: Callable[[str], str] = str,
+) -> dict[str, Any]:
+    """Have the hub create a secret, and write it to a file that only its owner can read.
+
+    Args:
+        create_secret: Sends the API request that returns the secret.
+        out: The file to write.
+        format_secret: Converts the secret into the file's content.
+
+    Returns:
+        The response without the secret, plus the path under `file`.
+    """
+    # Open the file first: the hub returns the secret only once, so a failed write would lose it.
+    with translate_file_errors(out):
+        out.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with atomic_writer(out, is_private=True) as file:
+            created = create_secret()
+            file.write((format_secret(created.secret) + "\n").encode())
+    return {**created.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
+
+
+def _write_hub_profile(folder: Path) -> None:
+    if (hub := load_local_settings()) is None or hub.public_url is None:
+        raise bad_input("--as-profile needs the hub's hub.toml, with public_url set", "no_hub")
+    with translate_file_errors(folder):
+        write_profile(
+            folder,
+            hub.public_url,
+            read_file(hub.deployment_file),
+            read_file(hub.ca_file) if hub.ca_file else None,
+        )
+
+
+def _format_token(token: TokenResponse) -> str:
+    expires = datetime.fromtimestamp(token.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    node = f" of {token.node}" if token.node else ""
+    scope = f", only {', '.join(token.operations)}" if token.operations else ""
+    rights = f"{token.role}{node}{scope}"
+    return f"{token.token}  {token.name}: {rights}, expires {expires}, issued by {token.issued_by}"
+
+
+@webhooks_app.result_command("create")
+def create_webhook(
+    receiver: Annotated[
+        str, typer.Option("--webhook-url", help="Public HTTPS URL that receives the events.")
+    ],
+    secret_file: Annotated[
+        Path, typer.Option(help="New file for the signing secret, which is issued only once.")
+    ],
+    api: Hub,
+    kind: Annotated[
+        list[str] | None,
+        typer.Option(help="Event kind to deliver, or a pattern such as round.*. Repeatable."),
+    ] = None,
+) -> CommandResult:
+    """Create a webhook that receives future events. Needs an admin or operator token."""
+    if secret_file.exists():
+        raise bad_input(f"{secret_file} already exists; choose a new file for the secret", "file_exists")
+    data = _write_secret(lambda: api.create_webhook(receiver, kind or ()), secret_file)
+    return CommandResult(data, f"created webhook {data['id']}; its secret is in {secret_file}")
+
+
+@webhooks_app.result_command("list")
+def list_webhooks(api: Hub) -> CommandResult:
+    """List the webhooks. Needs an admin or operator token."""
+    return list_result(
+        api.webhooks(),
+        lambda each: f"webhook {each.id}  {each.url}  {' '.join(each.kinds) or 'all events'}",
+        "no webhooks found",
+    )
+
+
+@webhooks_app.result_command("delete")
+def delete_webhook(number: WebhookOption, api: Hub) -> CommandResult:
+    """Delete a webhook. Needs an admin or operator token."""
+    api.delete_webhook(number)
+    return CommandResult({"webhook": number}, f"deleted webhook {number}")
+
+
+@webhooks_app.result_command("deliveries")
+def deliveries(
+    number: WebhookOption,
+    api: Hub,
+    limit: Annotated[int, typer.Option(min=1, help="Maximum number to list.")] = 50,
+) -> CommandResult:
+    """List a webhook's most recent deliveries. Needs an admin or operator token."""
+    return list_result(islice(api.deliveries(number), limit), _format_delivery, "no deliveries found")
+
+
+@webhooks_app.result_command("replay")
+def replay(
+    number: WebhookOption,
+    delivery: Annotated[int, typer.Option(min=1, help="The delivery ID.")],
+    api: Hub,
+) -> CommandResult:
+    """Send a delivery again with the same message ID. Needs an admin or operator token."""
+    replayed = api.replay_delivery(number, delivery)
+    return CommandResult(replayed.model_dump(mode="json"), f"delivery {delivery} will be retried")
+
+
+def _format_delivery(each: DeliveryResponse) -> str:
+    line = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
+    return line if each.error is None else f"{line}: {each.error}"
+
+
+@app.result_command("dashboard-link")
+def dashboard_link(
+    url: UrlOption = None,
+    token_file: TokenFileOption = None,
+    user: Annotated[
+        str | None, typer.Option(help="On the hub's machine: the user to sign in, e.g. to create a passkey.")
+    ] = None,
+    new_admin: Annotated[
+        bool, typer.Option("--new-admin", help="Create that user as an admin first.")
+    ] = False,
+    _config: ConfigOption = None,
+) -> CommandResult:
+    """Create a dashboard sign-in link. It works once and expires after 15 minutes."""
+    settings = load_local_settings() if url is None else None
+    if not (user or token_file or settings):
+        message = "no user is named: pass --token-file FILE, or --user NAME on the hub's machine"
+        raise bad_input(message, "nobody_named")
+    ticket = _create_ticket(user, new_admin) if user else open_hub(url, token_file).dashboard_ticket()
+    link = urljoin(url or (settings or load_hub_settings()).public_url or "", ticket.url)
+    return CommandResult({"url": link, "ttl_s": ticket.ttl_s}, link)
+
+
+def _create_ticket(user: str, is_new_admin: bool) -> TicketResponse:
+    from collegium.web.audit_context import audit_as, build_local_context
+    from collegium.web.errors import ConflictError, NotFoundError
+    from orchestrator.audit.service import AuditedDatabase
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.composition import open_database
+    from orchestrator.identity.users import UserService
+
+    settings, clock = load_hub_settings(), SystemClock()
+    name = "".join(filter(str.isprintable, user))[:80]
+    try:
+        with (
+            as_hub_user(settings),
+            closing(open_database(settings)) as database,
+            audit_as(build_local_context("dashboard_link")),
+        ):
+            users = UserService(AuditedDatabase(database, clock), clock)
+            return users.create_local_link(name, is_new_admin=is_new_admin)
+    except (NotFoundError, ConflictError) as error:
+        raise bad_input(str(error), error.code) from error
