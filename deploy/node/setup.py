@@ -23,7 +23,7 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from tier_global.cli.doctor import describe_council
-from tier_global.cli.enrolment import enrol
+from tier_global.cli.membership import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key

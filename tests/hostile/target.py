@@ -19,7 +19,7 @@ from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
 from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
-from tier_global.cli.sign_in import sign_in
+from tier_global.cli.hub_link import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 

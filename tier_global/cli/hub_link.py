@@ -1,13 +1,22 @@
 """Hub clients and API tokens for a node's commands."""
 
 import json
+import time
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import httpx
+
 from collegium.client.api import Client
+from collegium.client.session import Session, parse_response
+from collegium.system.clock_skew import MAX_CLOCK_SKEW_S, describe_clock_skew
 from collegium.system.files import atomic_write, atomic_writer
 from collegium.system.privileges import create_folders, require_root_only
+from contracts.api.identity import ChallengeResponse, TokenSecretResponse
+from contracts.errors import InvalidMessageError
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.sign_in import SignIn, parse_domain
 from contracts.protocol.views import TaskView
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
@@ -17,7 +26,8 @@ from contracts.task.peft_config import (
     build_peft_config,
     encode_virtual_tokens,
 )
-from tier_global.cli.sign_in import sign_in
+from tier_global.errors import NodeRefusalError
+from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import (
     build_hub_transport,
@@ -31,6 +41,7 @@ from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.hub_client import HttpHub
 
 _CHUNK_BYTES = 1 << 20
+_SIGN_IN_TIMEOUT_S = 20.0
 
 
 def connect_hub(config: NodeConfig, token: str | None = None) -> HttpHub:
@@ -100,3 +111,52 @@ def export_for_peft(spec: TaskSpec, adapter_file: Path) -> None:
             chunks = iter(partial(source.read, _CHUNK_BYTES), b"")
             target.writelines(spec.manifest.extract_from(spec.parent_manifest, chunks))
     atomic_write(config_file, f"{json.dumps(config, indent=2)}\n".encode())
+
+
+def sign_in(
+    url: str,
+    node: str,
+    deployment: Deployment,
+    key: SigningKey,
+    transport: httpx.BaseTransport | None = None,
+) -> str:
+    """Sign the hub's challenge (EIP-4361) and return an operator token that is valid for one hour.
+
+    Args:
+        url: The hub's URL.
+        node: The node's address.
+        deployment: Provides the chain ID and the registry that the signature is bound to.
+        key: The node's signing key.
+        transport: A custom HTTP transport, for example one that trusts a private CA.
+
+    Raises:
+        NodeRefusalError: The challenge is malformed or names another domain or time, so the hub could replay
+            the signature elsewhere.
+        HubError: The hub is unreachable or rejects the sign-in.
+    """
+    with Session(url, None, timeout_s=_SIGN_IN_TIMEOUT_S, max_attempts=1, transport=transport) as hub:
+        challenge = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
+        if parse_domain(challenge.url) != parse_domain(url):
+            raise NodeRefusalError(
+                "wrong_domain",
+                f"the hub at {parse_domain(url)} identifies itself as {parse_domain(challenge.url)}",
+            )
+        if abs(ahead_s := time.time() - challenge.issued_unix_s) > MAX_CLOCK_SKEW_S:
+            raise NodeRefusalError(
+                "wrong_time", describe_clock_skew(f"the hub at {parse_domain(url)}", ahead_s)
+            )
+        try:
+            message = SignIn(
+                url=url,
+                node=node,
+                signer=key.address,
+                chain_id=deployment.chain_id,
+                registry=deployment.registry,
+                nonce=challenge.nonce,
+                issued_unix_s=challenge.issued_unix_s,
+                expires_unix_s=challenge.expires_unix_s,
+            )
+        except InvalidMessageError as error:
+            raise NodeRefusalError("bad_challenge", str(error)) from error
+        body = {"nonce": challenge.nonce, "signature": message.sign(key.reveal())}
+        return parse_response(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret

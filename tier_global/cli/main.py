@@ -10,7 +10,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandGroup, CommandResult, JsonOption, exit_with_checks, fail
 from collegium.machine.errors import exit_on_error, translate_errors
 from collegium.machine.token_cli import ConfigOption
-from tier_global.cli import group_commands, member_commands
+from tier_global.cli import member_commands
 from tier_global.cli.common import NodePart
 
 app = CommandGroup(
@@ -143,4 +143,3 @@ def _prepare_service(parent_pid: int | None) -> None:
 
 
 app.add_typer(member_commands.app)
-app.add_typer(group_commands.app, name="group")

@@ -1,12 +1,13 @@
 """Commands with which an operator acts for a node: `collegium node approve`, `revoke`, `rotate` etc.
 
 A command that changes the chain's state reads the node's own RPC endpoint, signs a message, and has the hub
-relay it. With `--payer-key-file`, it sends the transaction itself and does not contact the hub.
+relay it. With `--payer-key-file`, it sends the transaction itself and does not contact the hub. The `group`
+commands always do so, and thus work when the hub refuses to help.
 """
 
 import sys
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -19,9 +20,10 @@ from collegium.machine.token_cli import ConfigOption
 from tier_global.cli.common import OwnerKeyOption
 
 if TYPE_CHECKING:
-    from tier_global.cli.membership import Member
+    from tier_global.cli.membership import Group, GroupMessage, Member
 
 app = CommandGroup(translate_errors)
+group_app = app.add_group("group", "Show this node's group; as its owner, manage members and pay.")
 
 TaskOption = Annotated[int, typer.Option("--task", min=1, help="The on-chain task ID.")]
 _PAYER = typer.Option("--payer-key-file", help="Bypass the hub: key file of any account that pays the gas.")
@@ -32,6 +34,10 @@ TokenFileOption = Annotated[
         envvar="COLLEGIUM_TOKEN_FILE",
         help="File with an operator token. Default: sign in with the node's key.",
     ),
+]
+PayerKeyOption = Annotated[
+    Path | None,
+    typer.Option("--payer-key-file", help="The key of any account that pays the gas. Default: the owner's."),
 ]
 
 
@@ -251,7 +257,7 @@ def submit(
 ) -> CommandResult:
     """Send the node's stored proposal, vote or attestation directly to the chain, bypassing the hub."""
     from tier_global.cli.settings import open_settings
-    from tier_global.cli.submit import submit_recorded_message
+    from tier_global.cli.transaction import submit_recorded_message
     from tier_global.keys import read_key
 
     payer = read_key(payer_key_file)
@@ -261,3 +267,90 @@ def submit(
         asdict(submission),
         f"the {submission.kind} for round {submission.round} of task {task} is on chain {how}",
     )
+
+
+@dataclass(frozen=True)
+class _OwnerFiles:
+    owner_key_file: OwnerKeyOption = None
+    payer_key_file: PayerKeyOption = None
+    config: ConfigOption = None
+
+
+OwnerFiles = Annotated[_OwnerFiles, _OwnerFiles]
+"""The options of every command that the group's owner signs."""
+
+
+@group_app.result_command("show")
+def show_group(config: ConfigOption = None) -> CommandResult:
+    """Show who owns this node's group, who receives its payouts, and whether they are frozen.
+
+    A group consists of the nodes with the same owner.
+    """
+    from tier_global.cli.membership import read_group
+    from tier_global.cli.settings import open_settings
+    from tier_global.node.factory import connect_chain
+
+    settings = open_settings(config)
+    group = read_group(connect_chain(settings), settings.address)
+    return CommandResult(asdict(group), group.describe())
+
+
+@group_app.result_command("consent")
+def consent(
+    node: Annotated[str, typer.Option(help="The account of the node that may join.")],
+    files: OwnerFiles,
+    signer: Annotated[str | None, typer.Option(help="Its signing key's address. Default: --node.")] = None,
+    expires_in: Annotated[str, lifetime_option("the consent")] = "14d",
+) -> CommandResult:
+    """Allow the council to admit another node to your group, the set of nodes that you own.
+
+    A group counts as one candidate when a round's proposers and voters are drawn. Its nodes share their
+    reward points, so the new node's failures cost the whole group.
+    """
+    from contracts.protocol.messages import GroupConsent
+
+    fields = {"member": node, "signer": signer or node}
+    group = _change_group(GroupConsent, fields, files, expires_in)
+    return CommandResult(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.")
+
+
+@group_app.result_command("set-payee")
+def set_payee(
+    payee: Annotated[str, typer.Option(help="The account that receives all pay not yet claimed.")],
+    files: OwnerFiles,
+) -> CommandResult:
+    """Set the account that receives the payouts for your group of nodes, including unclaimed ones."""
+    from contracts.protocol.messages import PayeeChange
+
+    group = _change_group(PayeeChange, {"payee": payee}, files)
+    return CommandResult(asdict(group), group.describe())
+
+
+@group_app.result_command("transfer")
+def transfer(
+    to: Annotated[str, typer.Option(help="The account of an admitted node of your group.")],
+    files: OwnerFiles,
+) -> CommandResult:
+    """Hand ownership of your group of nodes, and its payouts, to another of its nodes.
+
+    Only the new owner can undo this.
+    """
+    from contracts.protocol.messages import OwnerChange
+
+    group = _change_group(OwnerChange, {"owner": to}, files)
+    return CommandResult(asdict(group), group.describe())
+
+
+def _change_group(
+    kind: "type[GroupMessage]", addresses: dict[str, str], files: _OwnerFiles, expires_in: str = "1d"
+) -> "Group":
+    from tier_global.cli.membership import Member
+    from tier_global.cli.settings import open_settings
+    from tier_global.keys import read_key
+
+    # These are the caller's files, so they are read before root switches to the node's user.
+    owner = None if files.owner_key_file is None else read_key(files.owner_key_file)
+    payer = None if files.payer_key_file is None else read_key(files.payer_key_file)
+    settings = open_settings(files.config)
+    owner = owner or read_key(settings.key_file)
+    return Member(settings, payer or owner, parse_lifetime_s(expires_in)).change_group(kind, addresses, owner)

@@ -1,36 +1,55 @@
-"""A node's signed messages outside of rounds: task approvals, revocations and key rotations.
+"""A node's signed messages outside of rounds: enrolment, task approvals, key rotations and group changes.
 
 The signing key signs approvals and revocations. The node's own account signs rotations, so its key does not
 have to be on the node's machine.
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
-from collegium.chain.errors import ContractRevertError
+from eth_utils.address import is_checksum_address, is_checksum_formatted_address
+
 from collegium.system.clock import Clock
 from collegium.system.retry import call_with_retry
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import ContractName
-from contracts.protocol.messages import Approval, Revocation, Rotation
+from contracts.protocol.invite import Invite
+from contracts.protocol.messages import (
+    Approval,
+    Enrolment,
+    GroupConsent,
+    OwnerChange,
+    PayeeChange,
+    Revocation,
+    Rotation,
+    SignedMessage,
+)
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from tier_global.cli.transaction import CONFIRMATION_TIMEOUT_S, transact
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
+from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import connect_chain, load_signing_key
+from tier_global.node.factory import build_hub_transport, connect_chain, load_signing_key, read_deployment
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.hub_client import HttpHub, NodeMessage
 
-_FUNCTION: dict[type[NodeMessage], tuple[ContractName, str]] = {
+GroupMessage = GroupConsent | PayeeChange | OwnerChange
+_Message = TypeVar("_Message", bound=SignedMessage)
+_FUNCTION: dict[type[SignedMessage], tuple[ContractName, str]] = {
     Approval: ("Tasks", "approve"),
     Revocation: ("Tasks", "revoke"),
     Rotation: ("Registry", "rotate"),
+    GroupConsent: ("Registry", "consent"),
+    PayeeChange: ("Registry", "changePayee"),
+    OwnerChange: ("Registry", "changeOwner"),
 }
 
 
@@ -78,6 +97,26 @@ class TaskReview:
                 "and it decides who is paid. Approve only if that account is your organisation's."
             )
         return "\n".join(lines)
+
+
+@dataclass(frozen=True)
+class Group:
+    """A group's state in the registry contract."""
+
+    group: int
+    owner: str
+    payee: str
+    is_pay_held: bool
+
+    def describe(self) -> str:
+        """Describe the node group's owner and payee, and any hold on its pay, as text for the terminal."""
+        text = f"Group {self.group} is owned by {self.owner}, and its pay goes to {self.payee}."
+        if self.is_pay_held:
+            text += (
+                " The pay is held because the owner or the payee is dismissed."
+                " The owner releases it with `collegium node group transfer` or `set-payee`."
+            )
+        return text
 
 
 class Member:
@@ -151,16 +190,8 @@ class Member:
             review: The task as it was shown to the operator.
             policy: The digests of the hospitals' policies, to which the approval is bound.
         """
-        approval = Approval(
-            node=self.address,
-            task=review.task,
-            terms_digest=review.terms.digest,
-            policy_digest=policy.digest,
-            nonce=self.chain.read(int, "Tasks", "nonces", self.address),
-            expiry_unix_s=self._expiry_unix_s,
-        )
-        self._submit(approval, self._load_registered_key())
-        return approval
+        fields = {"task": review.task, "terms_digest": review.terms.digest, "policy_digest": policy.digest}
+        return self._submit(Approval, self.address, self._load_registered_key(), fields)
 
     def revoke(self, task: int) -> Revocation:
         """Sign and submit a revocation of the node's approval of a task, and return it once it is on chain.
@@ -171,9 +202,7 @@ class Member:
         """
         if self.address not in self.chain.task(task).approved:
             raise NodeRefusalError("not_approved", f"{self.address} does not approve task {task}")
-        nonce = self.chain.read(int, "Tasks", "nonces", self.address)
-        revocation = Revocation(node=self.address, task=task, nonce=nonce, expiry_unix_s=self._expiry_unix_s)
-        self._submit(revocation, self._load_registered_key())
+        revocation = self._submit(Revocation, self.address, self._load_registered_key(), {"task": task})
         self._wait_for_chain("revocation", lambda: self.address not in self.chain.task(task).approved)
         return revocation
 
@@ -212,14 +241,35 @@ class Member:
             NodeRefusalError: `owner_key` is not the node's account, or `signer` is its signing key already.
             ChainUnavailableError: The change did not appear on chain in time.
         """
-        require_own_account(self.config, owner_key)
+        _require_own_account(self.config, owner_key)
         if self.chain.node(self.address).signer == signer:
             raise NodeRefusalError("same_key", f"{signer} is already this node's signing key")
-        nonce = self.chain.read(int, "Registry", "nonces", self.address)
-        rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=self._expiry_unix_s)
-        self._submit(rotation, owner_key)
+        rotation = self._submit(Rotation, self.address, owner_key, {"signer": signer})
         self._wait_for_chain("rotation", lambda: self.chain.node(self.address).signer == signer)
         return rotation
+
+    def change_group(
+        self, kind: type[GroupMessage], addresses: Mapping[str, str], owner_key: SigningKey
+    ) -> Group:
+        """Send a message as the owner of the node's group, and return the group's new state.
+
+        The relayer must be a paying account, so that this also works if the owner has been dismissed.
+        """
+        for address in addresses.values():
+            # Pay that is sent to a mistyped address is lost.
+            if is_checksum_formatted_address(address) and not is_checksum_address(address):
+                raise NodeRefusalError(
+                    "bad_checksum", f"{address} has a wrong checksum; check it for a typing error"
+                )
+        group = read_group(self.chain, self.address)
+        if owner_key.address != group.owner:
+            raise NodeRefusalError(
+                "not_owner",
+                f"group {group.group} is owned by {group.owner}, but the key is that of {owner_key.address}; "
+                "pass the key of the owner's account with --owner-key-file",
+            )
+        self._submit(kind, group.owner, owner_key, {"group": group.group, **addresses})
+        return read_group(self.chain, self.address)
 
     def _spec_bytes(self, digest: str, file: Path | None) -> bytes:
         if file is None:
@@ -231,29 +281,30 @@ class Member:
             raise NodeRefusalError("wrong_spec", f"{file} is not the spec {digest} that the terms name")
         return data
 
-    @property
-    def _expiry_unix_s(self) -> int:
-        return int(time.time()) + self._ttl_s
-
     def _load_registered_key(self) -> SigningKey:
         key = load_signing_key(self.config)
         NodeChecks(self.address, self.chain, Clock()).require_signing_key(key.address)
         return key
 
-    def _submit(self, message: NodeMessage, key: SigningKey) -> None:
+    def _submit(
+        self, kind: type[_Message], account: str, key: SigningKey, fields: Mapping[str, object]
+    ) -> _Message:
+        """Build a message with the account's next nonce, sign it, and send it through the relayer."""
         deployment = self.chain.deployment
-        contract, function = _FUNCTION[type(message)]
+        contract, function = _FUNCTION[kind]
+        nonce, expiry_unix_s = (
+            self.chain.read(int, contract, "nonces", account),
+            int(time.time()) + self._ttl_s,
+        )
+        message = kind.parse({"node": account, "nonce": nonce, "expiry_unix_s": expiry_unix_s, **fields})
         domain = deployment.tasks_domain if contract == "Tasks" else deployment.registry_domain
         signature = message.sign(domain, key.reveal())
         if isinstance(self.relayer, HttpHub):
+            assert isinstance(message, NodeMessage), "the hub relays no group changes"
             self.relayer.submit(message, signature)
-            return
-        try:
+        else:
             transact(self.chain, self.relayer, contract, function, message, signature)
-        except ContractRevertError as error:
-            raise NodeRefusalError(
-                "chain_refused", f"the contract call {function} reverted: {error.reason}"
-            ) from error
+        return message
 
     def _wait_for_chain(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
         """Poll until `is_on_chain()`, because the hub could accept a message and never relay it."""
@@ -268,7 +319,22 @@ class Member:
         call_with_retry(require_on_chain, ChainUnavailableError, CONFIRMATION_TIMEOUT_S)
 
 
-def require_own_account(config: NodeConfig, key: SigningKey) -> None:
+def read_group(chain: JsonRpcChainView, node: str) -> Group:
+    """Read the state of a node's group. Raises `NodeRefusalError` if the node was never admitted."""
+    group = chain.node(node).group
+    if group == 0:
+        raise NodeRefusalError(
+            "not_admitted", f"{node} has no group yet; wait until the council has admitted it"
+        )
+    return Group(
+        group=group,
+        owner=chain.read(str, "Registry", "ownerOf", group),
+        payee=chain.read(str, "Registry", "payeeOf", group),
+        is_pay_held=chain.read(bool, "Registry", "isPayHeld", group),
+    )
+
+
+def _require_own_account(config: NodeConfig, key: SigningKey) -> None:
     """Raise `NodeRefusalError` unless this is the key of the account under which the node is admitted."""
     if key.address != config.address:
         raise NodeRefusalError(
@@ -276,3 +342,41 @@ def require_own_account(config: NodeConfig, key: SigningKey) -> None:
             f"this must be signed by the node's own account, {config.address}, but the key is "
             f"{key.address}'s; pass the account's key with --owner-key-file",
         )
+
+
+def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:
+    """Ask to join the consortium: sign a statement of the node's public keys and submit it to the hub.
+
+    Idempotent. The statement holds only addresses, the Flower public key and a certificate's fingerprint.
+
+    Args:
+        config: The node's settings.
+        invite: The invite from the hub's admin.
+        account: The key of the node's own account.
+        certificate: Fingerprint of the NVFlare certificate of the network's server.
+
+    Returns:
+        The enrolment ID, and a check number for the statement, which the operator reads out to the hub's
+        admin to prove that it arrived unchanged.
+
+    Raises:
+        NodeRefusalError: `account` is not the node's account.
+        SetupError: A file that the settings name is missing or invalid.
+        HubError: The hub is unreachable or rejects the statement.
+    """
+    _require_own_account(config, account)
+    flower_key = b"" if config.flower_key_file is None else read_public_flower_key(config.flower_key_file)
+    statement = Enrolment.parse(
+        {
+            "node": config.address,
+            "signer": load_signing_key(config).address,
+            "network": invite.network,
+            "flower_key": flower_key.decode(),
+            "certificate": certificate,
+            "invite": sha256_digest(invite.secret.encode()),
+        }
+    )
+    domain = read_deployment(config).registry_domain
+    hub = HttpHub(config.hub_url, None, build_hub_transport(config))
+    number = hub.enrol(invite.secret, statement, statement.sign(domain, account.reveal()))
+    return number, statement.check_number(domain)

@@ -31,7 +31,7 @@ from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, task_spec
 from tests.support.orchestrator_server import serving
 from tests.support.plugins import make_wheel
 from tests.support.task_specs import changed
-from tier_global.cli import sign_in as node_side
+from tier_global.cli import hub_link as node_side
 from tier_global.flower.bundle import installed_bundle
 
 NODE = NETWORKS[0]

@@ -19,7 +19,7 @@ from tests.integration.orchestrator.governance.test_membership import NEW_KEY, h
 from tests.support.databases import Databases, all_rows
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig, confirm_link
 from tests.support.orchestrator_rig import NETWORKS
-from tier_global.cli import sign_in as node_side
+from tier_global.cli import hub_link as node_side
 from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
 
