@@ -9,10 +9,9 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
-from functools import wraps
 from html import escape
 from inspect import Parameter, Signature, signature
-from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, get_args
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn, TypeVar, get_args
 
 import typer
 
@@ -30,7 +29,6 @@ _REFUSAL_STATUSES = (401, 403, 409, 412)
 _NOTEBOOK_REFRESH_S = 0.1
 
 Item = TypeVar("Item", bound="BaseModel")
-Parameters = ParamSpec("Parameters")
 ErrorTranslator = Callable[[], AbstractContextManager[None]]
 """Returns a context manager that re-raises expected errors as `CommandError`."""
 
@@ -213,16 +211,9 @@ def result_command(
 
     def run(**values: object) -> None:
         as_json = bool(values["as_json"])
-        try:
-            with translate_errors():
-                dependencies = {name: _call(factory, values) for name, factory in factories.items()}
-                result = _call(command, values | dependencies)
-        except CommandError as error:
-            _fail_with(error, as_json)
-        except HubError as error:
-            _fail_with(_from_hub_error(error), as_json)
-        except ProtocolError as error:
-            _fail_with(bad_input(str(error), error.code), as_json)
+        with exit_on_error(translate_errors, as_json):
+            dependencies = {name: _call(factory, values) for name, factory in factories.items()}
+            result = _call(command, values | dependencies)
         print_result(result.data, result.text, as_json)
 
     keywords = [option.replace(kind=Parameter.KEYWORD_ONLY) for option in options.values()]
@@ -249,30 +240,22 @@ class CommandGroup(typer.Typer):
         return lambda command: self.command(name)(result_command(command, self._translate_errors))
 
 
-def exit_on_error(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
-    """Wrap a long-running command so that a `CommandError` prints its message and sets the exit code."""
-
-    @wraps(command)
-    def run(*arguments: Parameters.args, **options: Parameters.kwargs) -> None:
-        try:
-            command(*arguments, **options)
-        except CommandError as error:
-            _fail_with(error, as_json=False)
-
-    return run
+@contextmanager
+def exit_on_error(translate_errors: ErrorTranslator = nullcontext, as_json: bool = False) -> Iterator[None]:
+    """Print a command, hub or protocol error of the block or decorated command, and exit with its code."""
+    try:
+        with translate_errors():
+            yield
+    except CommandError as error:
+        fail(error.exit_code, str(error), as_json, {"code": error.code, **error.details})
+    except ProtocolError as error:
+        fail(ExitCode.BAD_INPUT, str(error), as_json, {"code": error.code})
+    except HubError as error:
+        exit_code = ExitCode.FAILED
+        if isinstance(error, HubRejectedError) and 400 <= error.status < 500:
+            exit_code = ExitCode.REFUSED if error.status in _REFUSAL_STATUSES else ExitCode.BAD_INPUT
+        fail(exit_code, str(error), as_json, {"code": error.code})
 
 
 def _call(function: Callable[..., Any], values: Mapping[str, object]) -> Any:
     return function(**{name: values[name] for name in signature(function).parameters})
-
-
-def _fail_with(error: CommandError, as_json: bool) -> NoReturn:
-    fail(error.exit_code, str(error), as_json, {"code": error.code, **error.details})
-
-
-def _from_hub_error(error: HubError) -> CommandError:
-    """Choose the exit code from the hub's HTTP status."""
-    exit_code = ExitCode.FAILED
-    if isinstance(error, HubRejectedError) and 400 <= error.status < 500:
-        exit_code = ExitCode.REFUSED if error.status in _REFUSAL_STATUSES else ExitCode.BAD_INPUT
-    return CommandError(str(error), code=error.code, exit_code=exit_code)

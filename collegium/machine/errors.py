@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input, fail
+from collegium.cli.output import CommandError, bad_input
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from contracts.errors import ProtocolError
 
@@ -46,13 +46,3 @@ def translate_errors() -> Iterator[None]:
         raise CommandError(f"{error}; run this command again once that is fixed") from error
     except OSError as error:
         raise bad_input(f"{error.filename}: {error.strerror}") from error
-
-
-@contextmanager
-def exit_on_error(as_json: bool) -> Iterator[None]:
-    """Catch command, job, protocol, hub and OS errors, print them as text or JSON, and exit non-zero."""
-    try:
-        with translate_errors():
-            yield
-    except CommandError as failure:
-        fail(failure.exit_code, str(failure), as_json, {"code": failure.code})

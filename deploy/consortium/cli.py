@@ -22,7 +22,7 @@ app = typer.Typer(add_completion=False)
 
 
 @app.command()
-@exit_on_error
+@exit_on_error()
 def simulate(
     task: TaskArgument,
     data: Annotated[list[Path], typer.Argument(help="Data files, or a tree of NETWORK/HOSPITAL folders.")],

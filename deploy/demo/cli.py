@@ -33,7 +33,7 @@ app = typer.Typer(add_completion=False)
 
 
 @app.command()
-@exit_on_error
+@exit_on_error()
 def demo(
     out: Annotated[
         Path, typer.Option(help="Folder for the run's files. An earlier run in it is deleted.")

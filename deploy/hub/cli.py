@@ -165,7 +165,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
 
 
 @app.command()
-@exit_on_error
+@exit_on_error()
 @translate_errors()
 def start(
     only: Annotated[

@@ -13,7 +13,7 @@ app = typer.Typer(add_completion=False)
 
 
 @app.command()
-@exit_on_error
+@exit_on_error()
 @translate_errors()
 def worker(_config: ConfigOption = None) -> None:
     """Run the hub's worker: index the chain, relay signed messages, advance rounds and raise alerts."""

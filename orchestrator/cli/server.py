@@ -55,7 +55,7 @@ app = typer.Typer(add_completion=False)
 
 
 @app.command()
-@exit_on_error
+@exit_on_error()
 def serve(_config: ConfigOption = None) -> None:
     """Serve the REST API and the dashboard on the configured host and port."""
     import uvicorn

@@ -7,8 +7,15 @@ from typing import Annotated
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandGroup, CommandResult, JsonOption, exit_with_checks, fail
-from collegium.machine.errors import exit_on_error, translate_errors
+from collegium.cli.output import (
+    CommandGroup,
+    CommandResult,
+    JsonOption,
+    exit_on_error,
+    exit_with_checks,
+    fail,
+)
+from collegium.machine.errors import translate_errors
 from collegium.machine.token_cli import ConfigOption
 from tier_global.cli import member_commands
 from tier_global.cli.common import NodePart
@@ -34,7 +41,7 @@ def doctor(
     as_json: JsonOption = False,
 ) -> None:
     """Check everything a round needs: keys, chain, hub, clock, certificates, disk, server, hospitals."""
-    with exit_on_error(as_json):
+    with exit_on_error(translate_errors, as_json):
         from tier_global.cli.doctor import run_service_checks
         from tier_global.cli.settings import open_settings
 
@@ -49,7 +56,7 @@ def start(
     parent_pid: ParentPidOption = None,
 ) -> None:
     """Run the signer, the SuperNode, the network's server and the REST API, and restart any that crashes."""
-    with exit_on_error(as_json=False):
+    with exit_on_error(translate_errors):
         from tier_global.cli.start import run_node
         from tier_global.logs import configure_logging
 
@@ -65,7 +72,7 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
     from tier_global.node.factory import open_signer
     from tier_global.signer.unix_socket import listen, serve
 
-    with exit_on_error(as_json=False), suppress(KeyboardInterrupt):
+    with exit_on_error(translate_errors), suppress(KeyboardInterrupt):
         settings = open_settings(config)
         if settings.signer_socket is None:
             fail(ExitCode.BAD_INPUT, f"signer_socket is not set in {settings.file}", as_json=False)

@@ -16,8 +16,8 @@ from typing import Annotated, ParamSpec
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import fail, progress_bars
-from collegium.machine.errors import exit_on_error
+from collegium.cli.output import exit_on_error, fail, progress_bars
+from collegium.machine.errors import translate_errors
 from collegium.system.privileges import UnsafePathError, become_owner, require_root_only
 from tier_local.errors import InnerRoundError, InvalidInputError
 
@@ -143,7 +143,7 @@ def serve(
     from tier_local.provisioning.kit import Kit
     from tier_local.runners import participant
 
-    with exit_on_error(as_json=False):
+    with exit_on_error(translate_errors):
         become_owner(kit)
     participant.serve(Kit.load(kit), exit_with_parent)
 

@@ -20,10 +20,11 @@ from collegium.cli.output import (
     CommandResult,
     JsonOption,
     bad_input,
+    exit_on_error,
     exit_with_checks,
     print_status,
 )
-from collegium.machine.errors import exit_on_error, translate_errors
+from collegium.machine.errors import translate_errors
 from collegium.machine.maintenance_cli import build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
 
@@ -198,7 +199,7 @@ def init(
 @app.command()
 def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
-    with exit_on_error(as_json):
+    with exit_on_error(translate_errors, as_json):
         spec = read_spec_option(spec_file)
         hospital = open_hospital(config)
         found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
@@ -215,7 +216,7 @@ def start(
     from collegium.system.processes import die_with_parent
     from tier_local.hospital.service import run_site, supervise_services
 
-    with exit_on_error(as_json=False):
+    with exit_on_error(translate_errors):
         hospital = open_hospital(config)
         if parent is not None:
             die_with_parent(parent)
