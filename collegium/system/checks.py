@@ -4,12 +4,15 @@ import shutil
 from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from pydantic import BaseModel, ConfigDict
 
 from collegium.system.sandbox import SandboxError, describe_sandbox_support, require_sandbox_support
 from contracts.sanitize import sanitize_line
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
 
 RENEWAL_WINDOW_DAYS = 30
 """A certificate that expires within this many days should be renewed."""
@@ -75,18 +78,16 @@ def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:
     return ok("disk", found)
 
 
-def check_certificate_validity(
-    name: str, not_before: datetime, not_after: datetime, now: datetime, renewal_hint: str
-) -> Check:
+def check_certificate_validity(name: str, certificate: "Certificate", now: datetime, remedy: str) -> Check:
     """Return a ``doctor`` result: failed if a certificate is not valid now, a warning if it expires soon.
 
     Args:
         name: The name of the check.
-        not_before: Start of the validity period, in UTC.
-        not_after: End of the validity period, in UTC.
+        certificate: The certificate to check.
         now: The current time, in UTC.
-        renewal_hint: How to renew the certificate; shown if it has expired or soon will.
+        remedy: How to renew the certificate; shown if it has expired or soon will.
     """
+    not_before, not_after = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     if now < not_before:
         return failed(
             name,
@@ -94,7 +95,7 @@ def check_certificate_validity(
             "correct the clock of this machine or of the issuer",
         )
     if now >= not_after:
-        return failed(name, f"expired on {not_after:%Y-%m-%d}: {renewal_hint}")
+        return failed(name, f"expired on {not_after:%Y-%m-%d}: {remedy}")
     days = (not_after - now).days
     found = f"valid until {not_after:%Y-%m-%d}, {days} days"
-    return note(name, f"{found}: {renewal_hint}") if days < RENEWAL_WINDOW_DAYS else ok(name, found)
+    return note(name, f"{found}: {remedy}") if days < RENEWAL_WINDOW_DAYS else ok(name, found)

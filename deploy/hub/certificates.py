@@ -51,14 +51,8 @@ def ensure_ca(file: Path) -> bool:
     """Create the hub's own CA certificate and key unless ``file`` exists; return whether it was created."""
     if file.exists():
         return False
-    key = _ensure_key(key_path(file))
-    name = _common_name(f"Collegium hub CA {x509.random_serial_number() % 16**8:08x}")
-    builder = (
-        _builder(name, name, key, key, _INTERNAL_LIFETIME)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_CA_KEY_USAGE, critical=True)
-    )
-    install_file(file, builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC_MODE)
+    name = f"Collegium hub CA {x509.random_serial_number() % 16**8:08x}"
+    _issue(file, name, [x509.BasicConstraints(ca=True, path_length=0), _CA_KEY_USAGE])
     return True
 
 
@@ -84,35 +78,21 @@ def ensure_certificate(
         ValueError: An existing file is not a valid certificate or key.
     """
     names = x509.SubjectAlternativeName([_alternative_name(host) for host in hosts])
-    issuer = None if ca_file is None else load_certificates(ca_file)[0]
-    if file.exists() and not _is_outdated(load_certificates(file)[0], names, issuer):
+    if file.exists() and not _is_outdated(load_certificate(file), names, load_certificate(ca_file or file)):
         return False
-    key, name = _ensure_key(key_path(file), owner), _common_name(hosts[0][:64])
-    signer = key if ca_file is None else _read_key(key_path(ca_file))
-    builder = (
-        _builder(
-            name,
-            issuer.subject if issuer else name,
-            key,
-            signer,
-            _PUBLIC_LIFETIME if issuer else _INTERNAL_LIFETIME,
-        )
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(names, critical=False)
-    )
-    install_file(file, builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC_MODE)
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+    _issue(file, hosts[0], [x509.BasicConstraints(ca=False, path_length=None), usage, names], ca_file, owner)
     return True
 
 
-def load_certificates(file: Path) -> list[x509.Certificate]:
-    """Load the PEM certificates in a file, in order.
+def load_certificate(file: Path) -> x509.Certificate:
+    """Load the first of the PEM certificates in a file.
 
     Raises:
         ValueError: The file contains none.
     """
     try:
-        return x509.load_pem_x509_certificates(file.read_bytes())
+        return x509.load_pem_x509_certificates(file.read_bytes())[0]
     except ValueError:
         raise ValueError(f"{file} contains no PEM certificate") from None
 
@@ -131,7 +111,7 @@ def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: s
         ValueError: A file contains no certificate.
     """
     for file in (certificate, *([ca_file] if ca_file else [])):
-        load_certificates(file)
+        load_certificate(file)
     key.open("rb").close()
     server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
@@ -154,10 +134,10 @@ def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: s
 
 
 def _is_outdated(
-    certificate: x509.Certificate, names: x509.SubjectAlternativeName, issuer: x509.Certificate | None
+    certificate: x509.Certificate, names: x509.SubjectAlternativeName, issuer: x509.Certificate
 ) -> bool:
     try:
-        certificate.verify_directly_issued_by(issuer or certificate)
+        certificate.verify_directly_issued_by(issuer)
         current_names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
         return False
@@ -191,28 +171,29 @@ def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
     raise ValueError(f"{file} is not an unencrypted EC key as the hub creates them")
 
 
-def _common_name(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-
-
-def _builder(
-    name: x509.Name,
-    issuer: x509.Name,
-    key: ec.EllipticCurvePrivateKey,
-    signer: ec.EllipticCurvePrivateKey,
-    lifetime: timedelta,
-) -> x509.CertificateBuilder:
-    now = datetime.now(UTC)
-    return (
+def _issue(
+    file: Path,
+    common_name: str,
+    extensions: list[x509.ExtensionType],
+    ca_file: Path | None = None,
+    owner: Account | None = None,
+) -> None:
+    """Write a certificate, and its key if that is missing. Without a CA, it is self-signed."""
+    key, now = _ensure_key(key_path(file), owner), datetime.now(UTC)
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[:64])])
+    signer = _read_key(key_path(ca_file)) if ca_file else key
+    builder = (
         x509.CertificateBuilder()
         .subject_name(name)
-        .issuer_name(issuer)
+        .issuer_name(load_certificate(ca_file).subject if ca_file else name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _CLOCK_SKEW)
-        .not_valid_after(now + lifetime)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
-        )
+        .not_valid_after(now + (_PUBLIC_LIFETIME if ca_file else _INTERNAL_LIFETIME))
     )
+    key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    signer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+    for extension in (key_id, signer_id, *extensions):
+        is_critical = isinstance(extension, x509.BasicConstraints | x509.KeyUsage)
+        builder = builder.add_extension(extension, is_critical)
+    install_file(file, builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC_MODE)

@@ -29,7 +29,8 @@ from collegium.system.checks import (
 )
 from collegium.system.privileges import acting_as
 from contracts.digests import sha256_digest
-from deploy.hub import certificates, steps
+from deploy.hub import steps
+from deploy.hub.certificates import find_tls_problem, key_path, load_certificate
 from deploy.hub.chain import check_chain, read_relayer_address
 from deploy.hub.components import Component, listen_addresses, superlink_environment, write_flower_connection
 from deploy.hub.errors import translate_errors
@@ -113,15 +114,8 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
         for folder in writable_folders(settings):
             if not os.access(folder, os.W_OK, effective_ids=True):
                 problems.append(f"the hub cannot write to {folder}: run `collegium hub init`, or chown it")
-    keys = [
-        config,
-        settings.certificate_key_file,
-        settings.ca_file and certificates.key_path(settings.ca_file),
-    ]
-    keys.append(
-        settings.superlink_certificate_file and certificates.key_path(settings.superlink_certificate_file)
-    )
-    for file in keys:
+    own_keys = map(key_path, filter(None, (settings.ca_file, settings.superlink_certificate_file)))
+    for file in (config, settings.certificate_key_file, *own_keys):
         if file is not None and file.exists() and file.stat().st_mode & 0o007:
             problems.append(f"every user can read {file}: run chmod o= on it")
     yield from (failed("settings", message) for message in problems)
@@ -186,38 +180,24 @@ def _check_chain(settings: Settings) -> Checks:
 def _check_certificates(settings: Settings, config: Path) -> Checks:
     certificate = require_setting(settings.certificate_file, "certificate_file")
     key = require_setting(settings.certificate_key_file, "certificate_key_file")
-    superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
+    internal = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     by_init = "`collegium hub init` renews it; then restart the hub"
     renewal = by_init if steps.has_own_ca(settings, config) else "replace it and restart the proxy"
-    superlink = find_service_user(settings, SUPERLINK)
-    for name, file, key_file, reader, ca_file, host, remedy in (
-        ("certificate", certificate, key, None, settings.ca_file, steps.public_host(settings), renewal),
-        (
-            "SuperLink's certificate",
-            superlink_certificate,
-            certificates.key_path(superlink_certificate),
-            superlink,
-            superlink_certificate,
-            "localhost",
-            by_init,
-        ),
-    ):
-        validity = _check_validity(name, file, remedy)
-        with acting_as(reader):
-            is_valid = validity.state != "failed"
-            problem = certificates.find_tls_problem(file, key_file, ca_file, host) if is_valid else None
-        yield failed(name, problem) if problem else validity
+    host, superlink_key = steps.public_host(settings), key_path(internal)
+    problem = find_tls_problem(certificate, key, settings.ca_file, host)
+    yield _check_certificate("certificate", certificate, renewal, problem)
+    with acting_as(find_service_user(settings, SUPERLINK)):
+        problem = find_tls_problem(internal, superlink_key, internal, "localhost")
+    yield _check_certificate("SuperLink's certificate", internal, by_init, problem)
     if settings.ca_file is not None:
-        yield _check_validity(
-            "CA", settings.ca_file, "see docs/how-to/deploy-hub.md: every node needs the new CA certificate"
-        )
+        remedy = "see docs/how-to/deploy-hub.md: every node needs the new CA certificate"
+        yield _check_certificate("CA", settings.ca_file, remedy)
 
 
-def _check_validity(name: str, file: Path, remedy: str) -> Check:
-    first = certificates.load_certificates(file)[0]
-    return check_certificate_validity(
-        name, first.not_valid_before_utc, first.not_valid_after_utc, datetime.now(UTC), remedy
-    )
+def _check_certificate(name: str, file: Path, remedy: str, tls_problem: str | None = None) -> Check:
+    check = check_certificate_validity(name, load_certificate(file), datetime.now(UTC), remedy)
+    # An expired certificate fails the handshake too, but this check says how to renew it.
+    return failed(name, tls_problem) if tls_problem and check.state != "failed" else check
 
 
 def _check_proxy(settings: Settings) -> Checks:
@@ -240,12 +220,7 @@ def _check_coordinator(settings: Settings) -> Checks:
         TokenService(database, SystemClock()).renew_coordinator_token(token)
     if find_spec("flwr") is None:
         raise CommandError(f"flwr is not installed for {sys.executable}: pip install 'collegium[hub]'")
-    read = (
-        token,
-        settings.deployment_file,
-        superlink_certificate,
-        certificates.key_path(superlink_certificate),
-    )
+    read = (token, settings.deployment_file, superlink_certificate, key_path(superlink_certificate))
     result = subprocess.run(
         [sys.executable, "-P", "-c", _COORDINATOR_PROBE, superlink_folder(settings), *read],
         env=superlink_environment(settings),
@@ -321,9 +296,7 @@ def _check_through_proxy(settings: Settings) -> Checks:
             )
         else:
             yield failed("hub", f"the proxy responds with {statuses} instead of 200, 401, 403: restart it")
-        in_file = certificates.load_certificates(
-            require_setting(settings.certificate_file, "certificate_file")
-        )[0]
+        in_file = load_certificate(require_setting(settings.certificate_file, "certificate_file"))
         if int(certificate["serialNumber"], 16) != in_file.serial_number:
             yield note("certificate", "the proxy still serves the previous certificate: restart it")
         if urlsplit(settings.public_url or "").scheme == "https":

@@ -3,7 +3,6 @@
 import json
 import os
 import ssl
-import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -173,14 +172,19 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
     Raises:
         CommandError: The site is unknown, or the request does not match.
     """
-    network, ca_folder = Network.read(settings_file), _ca_folder(settings_file)
+    config = NodeConfig.load(settings_file)
+    network, ca_folder = Network.read(settings_file), _require_ca_folder(config)
     if hospital not in [site.name for site in network.sites]:
         raise bad_input(
             f"{hospital} is not among the sites in {settings_file}: see `collegium node hospital add`"
         )
     if hospital == provision.read_server_address(ca_folder)[0]:
         raise bad_input(f"{hospital} is the server's host name: choose another name")
-    return _sign_request(settings_file, hospital, request, fingerprint)
+    try:
+        signed = provision.sign_request(ca_folder, request, hospital, fingerprint, get_members_folder(config))
+    except InvalidInputError as error:
+        raise bad_input(str(error)) from error
+    return signed, provision.read_ca_fingerprint(ca_folder)
 
 
 def renew(settings_file: Path) -> datetime:
@@ -203,52 +207,33 @@ def renew(settings_file: Path) -> datetime:
             f"server_kit in {settings_file} is missing or belongs to another user: run this as root"
         )
 
-    def create_request() -> tuple[str, bytes, str]:
+    def create_request() -> bytes:
         old = Kit.load(kit)
-        file = provision.create_request(
-            kit / provision.REQUEST_FOLDER, network.name, old.name, old.role, old.server_address()[1]
-        )
-        return old.name, file.read_bytes(), provision.read_request(file).public_key_sha256
+        return provision.create_request(kit, network.name, old.name, old.role, old.server_address()[1])
 
     def sign() -> tuple[bytes, str]:
-        ca_folder = _ca_folder(settings_file)
+        ca_folder, members = _require_ca_folder(config), get_members_folder(config)
         if network.admin_kit is not None:
-            provision.issue_kit(
-                ca_folder,
-                network.name,
-                provision.build_admin_name(network.name),
-                network.admin_kit,
-                get_members_folder(config),
-            )
-        return _sign_request(settings_file, *csr)
+            admin = provision.build_admin_name(network.name)
+            provision.issue_kit(ca_folder, network.name, admin, network.admin_kit, members)
+        # The server's user wrote the request, and must not choose the name.
+        host, _ = provision.read_server_address(ca_folder)
+        key = provision.read_request(request).public_key_sha256
+        signed = provision.sign_request(ca_folder, request, host, key, members)
+        return signed, provision.read_ca_fingerprint(ca_folder)
 
     def install_certificate() -> datetime:
-        file = kit / provision.REQUEST_FOLDER / provision.SIGNED_FILE
-        file.write_bytes(signed)
-        return provision.install_kit(file.parent, file, fingerprint, kit).certificate().valid_until
+        return provision.install_kit(kit, signed, fingerprint).certificate().not_valid_after_utc
 
-    csr = run_as_owner(kit, tuple[str, bytes, str], create_request)
+    request = run_as_owner(kit, bytes, create_request)
     signed, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
     return run_as_owner(kit, datetime, install_certificate)
 
 
-def _sign_request(settings_file: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
-    ca_folder, members_folder = _ca_folder(settings_file), get_members_folder(NodeConfig.load(settings_file))
-    with tempfile.TemporaryDirectory() as folder:
-        csr, signed = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
-        csr.write_bytes(request)
-        try:
-            provision.sign_request(ca_folder, csr, name, fingerprint, signed, members_folder=members_folder)
-        except InvalidInputError as error:
-            raise bad_input(str(error).replace(str(csr), "the request")) from error
-        return signed.read_bytes(), provision.read_ca_fingerprint(ca_folder)
-
-
-def _ca_folder(settings_file: Path) -> Path:
-    folder = NodeConfig.load(settings_file).ca_folder
-    if folder is None:
-        raise bad_input(f"{settings_file} does not set ca_folder")
-    return folder
+def _require_ca_folder(config: NodeConfig) -> Path:
+    if config.ca_folder is None:
+        raise bad_input(f"{config.file} does not set ca_folder")
+    return config.ca_folder
 
 
 def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: SigningKey | None) -> None:

@@ -1,13 +1,13 @@
 """The checks of `collegium node doctor`. Problems are returned as failed checks, not raised."""
 
 import base64
-import ssl
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 import httpx
+from cryptography.x509 import load_der_x509_certificate
 from pydantic import TypeAdapter, ValidationError
 
 import collegium
@@ -160,7 +160,7 @@ def _check_hub(config: NodeConfig, is_admitted: bool) -> Iterator[Check]:
         with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as response:
             received_unix_s = time.time()
             tls = response.extensions["network_stream"].get_extra_info("ssl_object")
-            certificate = tls and tls.getpeercert()
+            certificate = tls and load_der_x509_certificate(tls.getpeercert(True))
         if not response.is_success:
             yield failed(
                 "hub", f"{config.hub_url} returned HTTP {response.status_code}: tell the hub's admin"
@@ -174,13 +174,9 @@ def _check_hub(config: NodeConfig, is_admitted: bool) -> Iterator[Check]:
             "hub", f"{config.hub_url} is reachable" + (", and the node can sign in" if is_admitted else "")
         )
         if certificate:
-            not_before, not_after = (
-                datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate[end]), UTC)
-                for end in ("notBefore", "notAfter")
-            )
             now = datetime.now(UTC)
             yield check_certificate_validity(
-                "certificate of the hub", not_before, not_after, now, "tell the hub's admin"
+                "certificate of the hub", certificate, now, "tell the hub's admin"
             )
         if config.flower_key_file is not None:
             public_key = base64.b64encode(read_public_flower_key(config.flower_key_file, as_pem=True))

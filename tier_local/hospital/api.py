@@ -61,6 +61,7 @@ from tier_local.hospital.operations import (
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
+from tier_local.provisioning import hospital as provisioning
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
@@ -354,7 +355,7 @@ def get_log(hospital: HospitalDep, limit: Annotated[int, Query(ge=1, le=1000)] =
 @read.get("/v1/certificate-request")
 def get_certificate_request(hospital: HospitalDep) -> CertificateRequest:
     """Get the key fingerprint of the latest certificate request."""
-    return CertificateRequest(fingerprint=hospital.read_request_fingerprint())
+    return CertificateRequest(fingerprint=hospital.settings.read_request_fingerprint())
 
 
 @read.get("/v1/certificate-request/file", **FILE_RESPONSE)
@@ -377,7 +378,7 @@ def renew_key(hospital: HospitalDep) -> CertificateRequest:
 @operate.put("/v1/certificate", openapi_extra=FILE_BODY)
 def install_certificate(signed: SmallFile, hospital: HospitalDep) -> HospitalStatus:
     """Install the file that the network signed. The site connects with it, without a restart."""
-    hospital.install_certificate(signed)
+    provisioning.install_certificate(hospital.settings, signed)
     return hospital.read_status()
 
 

@@ -110,7 +110,6 @@ def init(
     from tier_local.hospital.units import render_hospital_units
     from tier_local.models.model_cache import add_by_name
     from tier_local.provisioning import hospital as hospitals
-    from tier_local.provisioning.provision import read_request
 
     service = ServiceOptions(proxy_url, api_port)
     is_system_install = folder is None and os.geteuid() == 0
@@ -157,7 +156,7 @@ def init(
         run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
     texts = render_hospital_units(file, hospital)
     notices = install_units(texts, home, is_system_install=is_system_install)
-    key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
+    key = run_as_owner(home, str, hospital.read_request_fingerprint)
     # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
     is_access_granted = (
         records is not None
@@ -447,7 +446,7 @@ def renew(config: ConfigOption = None) -> CommandResult:
     hospital = open_hospital(config)
     hospital.renew_key()
     audit_command(hospital.file, "renew the key")
-    request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
+    request = hospital.settings, hospital.file, hospital.settings.read_request_fingerprint()
     lines = ["Next:", *_request_instructions(*request), "  Restart the site."]
     return CommandResult(_request_data(*request), "\n".join(lines))
 

@@ -41,7 +41,6 @@ from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.provision import SIGNED_FILE, read_request
 from tier_local.report import Progress
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
@@ -204,8 +203,8 @@ class Hospital:
             connection=connection,
             progress=progress,
             policy_digest=policy.digest if policy else None,
-            certificate_expires_unix_s=int(kit.certificate().valid_until.timestamp()) if kit else None,
-            key_fingerprint=kit.certificate().key_fingerprint if kit else None,
+            certificate_expires_unix_s=kit.read_expiry_unix_s() if kit else None,
+            key_fingerprint=kit.read_key_fingerprint() if kit else None,
         )
 
     def run_doctor(self, spec: TaskSpec | None, *, with_workers: bool = True) -> list[Check]:
@@ -610,26 +609,16 @@ class Hospital:
             ],
         )
 
-    def read_request_fingerprint(self) -> str:
-        """Return the fingerprint of the key in the latest certificate request."""
-        return read_request(self.settings.request_file).public_key_sha256
-
     def has_pending_request(self) -> bool:
         """Return whether there is a certificate request whose certificate is not installed yet."""
         settings = self.settings
-        installed = Kit.load(settings.kit).certificate().key_fingerprint if settings.has_kit else None
-        return settings.request_file.exists() and self.read_request_fingerprint() != installed
+        installed = Kit.load(settings.kit).read_key_fingerprint() if settings.has_kit else None
+        return settings.request_file.exists() and settings.read_request_fingerprint() != installed
 
     def renew_key(self) -> None:
         """Create a new key and certificate request. The old key works until the network signs the request."""
         with locked_folder(self.settings.kit):
             provisioning.create_signing_request(self.settings)
-
-    def install_certificate(self, signed: bytes) -> None:
-        """Verify and install the file that the network signed. A running site reconnects with it."""
-        with tempfile.TemporaryDirectory() as folder:
-            Path(folder, SIGNED_FILE).write_bytes(signed)
-            provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
 
     def _summarize_task(self, digest: str, name: str | None, policy: Policy) -> TaskSummary:
         dataset = policy.task_datasets.get(digest, DEFAULT_DATASET)

@@ -115,7 +115,7 @@ def fingerprint(config: ConfigOption = None) -> CommandResult:
     """Print this hospital's entry for `peers`, for secure aggregation or a swarm. It is not secret."""
     hospital = open_hospital(config)
     name = hospital.settings.name
-    key = hospital.read_status().key_fingerprint or hospital.read_request_fingerprint()
+    key = hospital.read_status().key_fingerprint or hospital.settings.read_request_fingerprint()
     return CommandResult({"name": name, "fingerprint": key}, f'"{name}": "{key}"')
 
 

@@ -12,11 +12,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from cryptography.x509 import Certificate, load_der_x509_certificate
+
 from tier_local.errors import InvalidInputError
 from tier_local.nvflare.listener import ConcurrentHandshakeServer
 from tier_local.nvflare.patches.heartbeats import close_when_silent, shut_down
 from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
-from tier_local.provisioning.kit import NODE_NAME_MARKER, Certificate
+from tier_local.provisioning.kit import NODE_NAME_MARKER, get_subject, hash_public_key
 from tier_local.provisioning.members import read_members
 
 _CHECK_INTERVAL_S = 1.0
@@ -46,8 +48,8 @@ class MemberListener(ConcurrentHandshakeServer):
 
     def authorize(self, connection: ssl.SSLSocket) -> bool:
         """Exchange greetings, and return whether the peer is a member that wants to stay connected."""
-        certificate = Certificate.from_der(connection.getpeercert(binary_form=True) or b"")
-        name, members = certificate.common_name, self._read_members()
+        certificate = load_der_x509_certificate(connection.getpeercert(binary_form=True) or b"")
+        name, members = get_subject(certificate), self._read_members()
         refusal, greeting = self._find_refusal(certificate, members), None
         if connection.selected_alpn_protocol() == ALPN_PROTOCOL:
             greeting = ClientGreeting.receive(connection)
@@ -81,15 +83,17 @@ class MemberListener(ConcurrentHandshakeServer):
 
     def _find_refusal(self, certificate: Certificate, members: dict[str, str]) -> Refusal | None:
         # The server's own job processes keep their old key until the restart after a renewal.
-        if certificate.common_name == self._own_name:
+        if (name := get_subject(certificate)) == self._own_name:
             return None
-        if certificate.common_name not in members:
+        if name not in members:
             return "not_a_member"
-        return None if members[certificate.common_name] == certificate.key_fingerprint else "key_replaced"
+        return None if members[name] == hash_public_key(certificate) else "key_replaced"
 
     def _list_sites(self, members: dict[str, str]) -> dict[str, str | None]:
         versions = {
-            peer.certificate.common_name: peer.version for peer in self._peers.copy().values() if peer.version
+            get_subject(peer.certificate): peer.version
+            for peer in self._peers.copy().values()
+            if peer.version
         }
         sites = (name for name in members if name != self._own_name and NODE_NAME_MARKER not in name)
         return {name: versions.get(name) for name in sites}

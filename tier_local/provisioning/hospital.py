@@ -17,7 +17,7 @@ from contracts.task.base_model import BaseModelSpec
 from tier_local.data.records import RECORD_FILES
 from tier_local.devices import AttnImplementation, DeviceSetting, require_device_files, requires_gpu
 from tier_local.errors import InvalidInputError
-from tier_local.files import make_output_folder
+from tier_local.files import make_output_folder, read_input
 from tier_local.models import model_cache
 from tier_local.network import SiteName
 from tier_local.provisioning import provision
@@ -105,6 +105,10 @@ class HospitalSettings(BaseModel):
         """The certificate signing request to send to the network. It contains no secret."""
         return self.kit / provision.REQUEST_FOLDER / f"{self.name}.request.zip"
 
+    def read_request_fingerprint(self) -> str:
+        """Return the fingerprint of the key in the latest signing request. Raises `InvalidInputError`."""
+        return provision.read_request(read_input(self.request_file, "the signing request")).public_key_sha256
+
     @property
     def has_kit(self) -> bool:
         """Whether the hospital has an NVFlare startup kit, that is, a signed certificate is installed."""
@@ -191,7 +195,7 @@ def create_signing_request(hospital: HospitalSettings) -> None:
 
     An existing startup kit keeps its old key until the new certificate is installed.
     """
-    provision.create_request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
+    provision.create_request(hospital.kit, hospital.network, hospital.name, Role.SITE)
 
 
 def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
@@ -206,7 +210,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     """
     signed_file = hospital.signed_file(settings_file)
     if signed_file.exists():
-        install_certificate(hospital, signed_file)
+        install_certificate(hospital, read_input(signed_file, "the signed file"))
         signed_file.unlink()
     if not hospital.has_kit:
         raise InvalidInputError(format_missing_certificate_message(hospital, settings_file))
@@ -229,7 +233,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     return kit
 
 
-def install_certificate(hospital: HospitalSettings, signed_file: Path) -> None:
+def install_certificate(hospital: HospitalSettings, signed: bytes) -> None:
     """Verify a signed certificate against the CA's fingerprint, and create or renew the hospital's kit.
 
     Raises:
@@ -237,12 +241,10 @@ def install_certificate(hospital: HospitalSettings, signed_file: Path) -> None:
     """
     with locked_folder(hospital.kit):
         try:
-            kit = provision.install_kit(
-                hospital.request_file.parent, signed_file, hospital.ca_fingerprint, hospital.kit
-            )
+            kit = provision.install_kit(hospital.kit, signed, hospital.ca_fingerprint)
         except InvalidInputError as error:
             raise InvalidInputError(
-                f"{signed_file.name} was not issued for {hospital.request_file} by the configured CA; "
+                f"the signed file was not issued for {hospital.request_file} by the configured CA; "
                 f"discard it, and ask the network for another ({error})"
             ) from error
         # A running site keeps the settings for which its sandbox was built.
@@ -251,10 +253,8 @@ def install_certificate(hospital: HospitalSettings, signed_file: Path) -> None:
 
 
 def _write_site_file(kit: Kit, site: SiteFile) -> None:
-    expires_unix_s = int(kit.certificate().valid_until.timestamp())
-    kit.write_site_file(
-        site.model_copy(update={"certificate_expires_unix_s": expires_unix_s, "key_file": kit.key_file})
-    )
+    credentials = {"certificate_expires_unix_s": kit.read_expiry_unix_s(), "key_file": kit.key_file}
+    kit.write_site_file(site.model_copy(update=credentials))
 
 
 def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path | None:

@@ -9,14 +9,12 @@ import hashlib
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, TypeVar
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 from cryptography.x509.oid import NameOID
 
 from collegium.system.files import atomic_write
@@ -88,64 +86,28 @@ _LAUNCHER_CLASS = {
 _CERTIFICATE = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "client"}
 
 
-@dataclass(frozen=True)
-class Certificate:
-    """The fields of an X.509 certificate that Collegium uses."""
+def read_certificate(path: Path) -> x509.Certificate:
+    """Read a PEM certificate.
 
-    common_name: str
-    organization: str
-    valid_from: datetime
-    valid_until: datetime
-    public_key: bytes
+    Raises:
+        InvalidInputError: The file is unreadable or is not a certificate.
+    """
+    try:
+        return x509.load_pem_x509_certificate(read_input(path, "the certificate"))
+    except ValueError as error:
+        raise InvalidInputError(f"{path} is not a valid PEM certificate") from error
 
-    @classmethod
-    def read(cls, path: Path) -> "Certificate":
-        """Read a PEM certificate.
 
-        Raises:
-            InvalidInputError: The file is unreadable or is not a certificate.
-        """
-        try:
-            found = x509.load_pem_x509_certificate(read_input(path, "the certificate"))
-        except ValueError as error:
-            raise InvalidInputError(f"{path} is not a valid PEM certificate") from error
-        return cls._from_x509(found)
+def get_subject(certificate: x509.Certificate, part: x509.ObjectIdentifier = NameOID.COMMON_NAME) -> str:
+    """Return a part of a certificate's subject, or the empty string if it has none."""
+    values = certificate.subject.get_attributes_for_oid(part)
+    return str(values[0].value) if values else ""
 
-    @classmethod
-    def from_der(cls, data: bytes) -> "Certificate":
-        """Parse the certificate that a TLS peer has presented."""
-        return cls._from_x509(x509.load_der_x509_certificate(data))
 
-    @classmethod
-    def _from_x509(cls, found: x509.Certificate) -> "Certificate":
-        def subject(part: x509.ObjectIdentifier) -> str:
-            values = found.subject.get_attributes_for_oid(part)
-            return str(values[0].value) if values else ""
-
-        return cls(
-            common_name=subject(NameOID.COMMON_NAME),
-            organization=subject(NameOID.ORGANIZATION_NAME),
-            valid_from=found.not_valid_before_utc,
-            valid_until=found.not_valid_after_utc,
-            public_key=_public_key_der(found.public_key()),
-        )
-
-    @property
-    def key_fingerprint(self) -> str:
-        """The SHA-256 of the public key in hex, as in the certificate's signing request."""
-        return hashlib.sha256(self.public_key).hexdigest()
-
-    def matches(self, key_file: Path) -> bool:
-        """Return whether this certificate belongs to the private key in `key_file`.
-
-        Raises:
-            InvalidInputError: The file is unreadable or is not a private key.
-        """
-        try:
-            key = serialization.load_pem_private_key(read_input(key_file, "the key"), password=None)
-        except ValueError as error:
-            raise InvalidInputError(f"{key_file} is not a valid private key") from error
-        return _public_key_der(key.public_key()) == self.public_key
+def hash_public_key(certificate: x509.Certificate) -> str:
+    """Return the SHA-256 of a certificate's public key in hex, as in its signing request."""
+    key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(key).hexdigest()
 
 
 @dataclass(frozen=True)
@@ -173,15 +135,35 @@ class Kit:
                 f"{folder} is not a startup kit; `collegium node init` creates a network's kits"
             )
         kit = cls(folder.resolve(), role, "")
-        return replace(kit, name=kit.certificate().common_name)
+        return replace(kit, name=get_subject(kit.certificate()))
 
-    def certificate(self) -> Certificate:
+    def certificate(self) -> x509.Certificate:
         """Read the TLS certificate of the server, site or admin that this startup kit belongs to.
 
         Raises:
             InvalidInputError: It is missing or invalid.
         """
-        return Certificate.read(self.certificate_file)
+        return read_certificate(self.certificate_file)
+
+    def read_key_fingerprint(self) -> str:
+        """Return the SHA-256 of the certified key, as the member list has it."""
+        return hash_public_key(self.certificate())
+
+    def read_expiry_unix_s(self) -> int:
+        """Return when the kit's certificate expires."""
+        return int(self.certificate().not_valid_after_utc.timestamp())
+
+    def has_matching_key(self) -> bool:
+        """Return whether the kit's private key belongs to its certificate.
+
+        Raises:
+            InvalidInputError: Either is missing or invalid.
+        """
+        try:
+            key = load_pem_private_key(read_input(self.key_file, "the key"), password=None)
+        except ValueError as error:
+            raise InvalidInputError(f"{self.key_file} is not a valid private key") from error
+        return key.public_key() == self.certificate().public_key()
 
     @property
     def certificate_file(self) -> Path:
@@ -310,10 +292,6 @@ _COMM_CONFIG = {
     "internal": {"scheme": "tcp", "resources": {"host": "localhost", "connection_security": "mtls"}},
 }
 _AUTHORIZATION = {"format_version": "1.0", "permissions": {_ADMIN_ROLE: _RIGHTS}}
-
-
-def _public_key_der(key: PublicKeyTypes) -> bytes:
-    return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
 def _write_json(path: Path, value: object) -> None:

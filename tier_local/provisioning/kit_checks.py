@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from datetime import datetime
 
+from cryptography.x509 import Certificate, load_der_x509_certificate
+
 from collegium.system.checks import Check, check_certificate_validity, failed, note, ok
 from tier_local.errors import InvalidInputError
 from tier_local.provisioning.connection import (
@@ -11,7 +13,7 @@ from tier_local.provisioning.connection import (
     ServerGreeting,
     connect_to_server,
 )
-from tier_local.provisioning.kit import RENEWAL_HINTS, Certificate, Kit, Role
+from tier_local.provisioning.kit import RENEWAL_HINTS, Kit, Role, read_certificate
 
 
 def check_certificate(kit: Kit, now: datetime) -> Check:
@@ -22,17 +24,14 @@ def check_certificate(kit: Kit, now: datetime) -> Check:
     """
     name, renewal = "certificate", RENEWAL_HINTS[kit.role]
     try:
-        own, ca = kit.certificate(), Certificate.read(kit.root_certificate_file)
-        if not own.matches(kit.key_file):
+        own, ca = kit.certificate(), read_certificate(kit.root_certificate_file)
+        if not kit.has_matching_key():
             return failed(name, f"it does not match the key {kit.key_file}: {renewal}")
     except InvalidInputError as error:
         return failed(name, str(error))
-    ca_check = check_certificate_validity(
-        "certificate of the network's CA",
-        *(ca.valid_from, ca.valid_until, now),
-        "the network needs a new CA, and every hospital a new certificate",
-    )
-    own_check = check_certificate_validity(name, own.valid_from, own.valid_until, now, renewal)
+    ca_renewal = "the network needs a new CA, and every hospital a new certificate"
+    ca_check = check_certificate_validity("certificate of the network's CA", ca, now, ca_renewal)
+    own_check = check_certificate_validity(name, own, now, renewal)
     return ca_check if own_check.state == "ok" and ca_check.state != "ok" else own_check
 
 
@@ -45,7 +44,7 @@ def probe_server(kit: Kit) -> tuple[Certificate, ServerGreeting]:
     """
     connection, greeting = connect_to_server(kit, ClientGreeting(purpose="probe"))
     with connection:
-        return Certificate.from_der(connection.getpeercert(binary_form=True) or b""), greeting
+        return load_der_x509_certificate(connection.getpeercert(binary_form=True) or b""), greeting
 
 
 def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
@@ -65,5 +64,6 @@ def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
         yield (note if error.code == "unreachable" and not must_run else failed)("server", str(error))
         return
     yield ok("server", f"{host}:{port} runs Collegium {greeting.version} and accepts {kit.name}")
-    validity = certificate.valid_from, certificate.valid_until
-    yield check_certificate_validity("certificate of the server", *validity, now, RENEWAL_HINTS[Role.SERVER])
+    yield check_certificate_validity(
+        "certificate of the server", certificate, now, RENEWAL_HINTS[Role.SERVER]
+    )

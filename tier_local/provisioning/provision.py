@@ -23,12 +23,14 @@ import zipfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
+from io import BytesIO
 from pathlib import Path
 from site import getuserbase
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict
 
+from collegium.system.files import atomic_write
 from collegium.system.warm_process import WarmProcess
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
@@ -42,11 +44,11 @@ CERTIFICATE_VALIDITY_DAYS = 360
 REQUEST_FOLDER = "request"
 """Subfolder of a kit that holds its signing request and the matching key."""
 SIGNED_SUFFIX = ".signed.zip"
-SIGNED_FILE = "certificate" + SIGNED_SUFFIX
 CA_VALIDITY_DAYS = 3650
 
 _PROFILE_FILE = "project_profile.yaml"
 _CA_FILE = "ca.json"
+_SIGNED_FILE = "certificate" + SIGNED_SUFFIX
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
@@ -59,7 +61,6 @@ class SigningRequest(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
-    project: str
     name: str
     kind: str
     public_key_sha256: str
@@ -92,11 +93,8 @@ def create_ca(folder: Path, network: str, server_host: str, server_port: int) ->
     }
     with _staging_folder(folder) as staging:
         (staging / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
-        _run_nvflare(
-            staging,
-            *("cert", "init", "--profile", str(staging / _PROFILE_FILE), "-o", str(staging)),
-            *("--valid-days", str(CA_VALIDITY_DAYS)),
-        )
+        options = ("--profile", staging / _PROFILE_FILE, "--valid-days", CA_VALIDITY_DAYS, "-o", staging)
+        _run_nvflare(staging, "cert", "init", *options)
         staging.rename(folder)
 
 
@@ -121,13 +119,13 @@ def read_ca_fingerprint(ca_folder: Path) -> str:
         raise _missing_ca_error(ca_folder) from error
 
 
-def create_request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
-    """Create a private key and a certificate signing request, and return the path of the request.
+def create_request(kit: Path, network: str, name: str, role: Role, server_port: int | None = None) -> bytes:
+    """Create a private key and a certificate signing request, and return the request.
 
-    Any existing key and request in the folder are replaced; this is how a certificate is renewed.
+    An earlier request and its key are replaced; this is how a certificate is renewed.
 
     Args:
-        folder: Receives the request and the key, which stays there.
+        kit: The kit's folder. Its `REQUEST_FOLDER` receives the request and the key, which stays there.
         network: The network's name.
         name: The participant's name. For the server, the host name at which sites reach it.
         role: The participant's role.
@@ -138,7 +136,7 @@ def create_request(folder: Path, network: str, name: str, role: Role, server_por
     """
     if role is Role.SITE:
         check_site_name(name)
-    network = _project_name(network)
+    folder, network = kit / REQUEST_FOLDER, _project_name(network)
     participant: dict[str, Any] = {"name": name, "org": network, "type": _KIND[role]}
     if role is Role.ADMIN:
         participant["role"] = "lead"
@@ -147,83 +145,63 @@ def create_request(folder: Path, network: str, name: str, role: Role, server_por
     with _staging_folder(folder) as staging:
         participant_file = staging / "participant.yaml"
         participant_file.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
-        output = _run_nvflare(
-            staging,
-            "cert",
-            "request",
-            "--participant",
-            str(participant_file),
-            "--out",
-            str(staging),
-            "--force",
-        )
+        options = ("--participant", participant_file, "--out", staging, "--force")
+        output = _run_nvflare(staging, "cert", "request", *options)
         shutil.rmtree(folder, ignore_errors=True)
         staging.rename(folder)
-    return folder / Path(output["request_zip"]).name
+    return (folder / Path(output["request_zip"]).name).read_bytes()
 
 
-def read_request(request_file: Path) -> SigningRequest:
+def read_request(request: bytes) -> SigningRequest:
     """Read the name, role and key fingerprint in a certificate signing request, without verifying them.
 
     Raises:
         InvalidInputError: The file is not a signing request.
     """
     try:
-        with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
+        with zipfile.ZipFile(BytesIO(request)) as archive, archive.open(_REQUEST_FILE) as file:
             return SigningRequest.model_validate_json(file.read(_MAX_REQUEST_BYTES))
     except Exception as error:  # zipfile lets each decompressor's own errors through.
-        raise InvalidInputError(
-            f"{request_file} is not a signing request from `collegium hospital init`"
-        ) from error
+        raise InvalidInputError("the file is not a signing request from `collegium hospital init`") from error
 
 
 def sign_request(
-    ca_folder: Path,
-    request_file: Path,
-    name: str,
-    key_fingerprint: str,
-    signed_file: Path,
-    days: int = CERTIFICATE_VALIDITY_DAYS,
-    members_folder: Path | None = None,
-) -> Path:
-    """Verify a signing request, sign it with the CA, and return `signed_file`.
+    ca_folder: Path, request: bytes, name: str, key_fingerprint: str, members_folder: Path | None = None
+) -> bytes:
+    """Verify a signing request, sign it with the CA, and return the content of the signed file.
 
     The key replaces the participant's previous one in the member list, which the server then refuses.
 
     Args:
         ca_folder: The CA's folder.
-        request_file: The participant's request.
+        request: The participant's request.
         name: The name that the request must have. It also determines the permitted role.
         key_fingerprint: The fingerprint of the participant's key, received over a separate channel.
-        signed_file: Where to write the result; must end in `SIGNED_SUFFIX`.
-        days: How long the certificate is valid.
         members_folder: The folder of the member list, if it is not next to the CA's.
 
     Raises:
         InvalidInputError: The name, role or key does not match, or NVFlare rejects the request.
     """
-    if not signed_file.name.endswith(SIGNED_SUFFIX):
+    claimed = read_request(request)
+    if claimed.name != name or claimed.role is not _role_for_name(name, ca_folder):
+        raise InvalidInputError(f"the request is for the {claimed.role} {claimed.name}, not {name}")
+    if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(claimed.public_key_sha256):
         raise InvalidInputError(
-            f"{signed_file}: NVFlare requires the signed file's name to end with {SIGNED_SUFFIX}"
-        )
-    signing_request = read_request(request_file)
-    if signing_request.name != name or signing_request.role is not _role_for_name(name, ca_folder):
-        raise InvalidInputError(
-            f"{request_file} is a request for the {signing_request.role} {signing_request.name}, not {name}"
-        )
-    if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(signing_request.public_key_sha256):
-        raise InvalidInputError(
-            f"the key in {request_file} has the fingerprint {signing_request.public_key_sha256}, "
+            f"the key in the request has the fingerprint {claimed.public_key_sha256}, "
             f"not {key_fingerprint}; ask the requester again"
         )
-    _run_nvflare(
-        ca_folder,
-        *("cert", "approve", str(request_file), "--ca-dir", str(ca_folder), "--out", str(signed_file)),
-        *("--profile", str(ca_folder / _PROFILE_FILE), "--valid-days", str(days), "--force"),
-    )
+    with tempfile.TemporaryDirectory() as scratch:
+        request_file, signed_file = Path(scratch, "request.zip"), Path(scratch, _SIGNED_FILE)
+        request_file.write_bytes(request)
+        _run_nvflare(
+            ca_folder,
+            *("cert", "approve", request_file, "--ca-dir", ca_folder, "--out", signed_file, "--force"),
+            *("--profile", ca_folder / _PROFILE_FILE, "--valid-days", CERTIFICATE_VALIDITY_DAYS),
+        )
+        signed = signed_file.read_bytes()
     with edit_members(members_folder or find_members_folder(ca_folder)) as members:
         members[name] = _normalize_fingerprint(key_fingerprint)
-    return signed_file
+    return signed
 
 
 def _role_for_name(name: str, ca_folder: Path) -> Role:
@@ -244,27 +222,27 @@ def check_site_name(name: str) -> None:
         )
 
 
-def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, kit_folder: Path) -> Kit:
+def install_kit(kit_folder: Path, signed: bytes, ca_fingerprint: str) -> Kit:
     """Verify a signed certificate, and build an NVFlare startup kit from it or renew an existing one.
 
     A new kit gets Collegium's locked-down NVFlare settings. In an existing one, the key and the certificate
     are replaced.
 
     Args:
-        request_folder: Holds the request and its private key.
-        signed_file: The file that `sign_request` produced.
+        kit_folder: The kit to create or renew, which holds the request and its private key.
+        signed: The result of `sign_request`.
         ca_fingerprint: The CA's expected fingerprint, received over a separate channel.
-        kit_folder: The kit to create or renew.
 
     Raises:
         InvalidInputError: The file was signed by another CA, for another request, or for another role than
             the existing kit's.
     """
     with _staging_folder(kit_folder / "startup") as scratch:
+        (scratch / _SIGNED_FILE).write_bytes(signed)
         staging = _run_nvflare(
-            request_folder,
-            *("package", str(signed_file), "--request-dir", str(request_folder)),
-            *("--workspace", str(scratch), "--fingerprint", _format_fingerprint(ca_fingerprint)),
+            kit_folder / REQUEST_FOLDER,
+            *("package", scratch / _SIGNED_FILE, "--request-dir", kit_folder / REQUEST_FOLDER),
+            *("--workspace", scratch, "--fingerprint", _format_fingerprint(ca_fingerprint)),
         )
         packaged = Kit.load(Path(staging["output_dir"]))
         packaged.key_file.chmod(0o600)
@@ -296,19 +274,10 @@ def issue_kit(
     Raises:
         InvalidInputError: The name is invalid, or the folder holds no CA.
     """
-    requested = kit_folder / REQUEST_FOLDER
-    signing_request = create_request(
-        requested, network, name, _role_for_name(name, ca_folder), read_server_address(ca_folder)[1]
-    )
-    signed = sign_request(
-        ca_folder,
-        signing_request,
-        name,
-        read_request(signing_request).public_key_sha256,
-        requested / SIGNED_FILE,
-        members_folder=members_folder,
-    )
-    return install_kit(requested, signed, read_ca_fingerprint(ca_folder), kit_folder)
+    role, port = _role_for_name(name, ca_folder), read_server_address(ca_folder)[1]
+    request = create_request(kit_folder, network, name, role, port)
+    signed = sign_request(ca_folder, request, name, read_request(request).public_key_sha256, members_folder)
+    return install_kit(kit_folder, signed, read_ca_fingerprint(ca_folder))
 
 
 @contextmanager
@@ -363,18 +332,16 @@ def _replace_credentials(old: Kit, new: Kit) -> None:
             f"{old.folder} is the kit of a {old.role}, but the certificate is for a {new.role}"
         )
     # Replace the key first. A process that starts in between reports a mismatched pair.
-    for source, target in ((new.key_file, old.key_file), (new.certificate_file, old.certificate_file)):
-        temporary = target.with_name(f".{target.name}.new")
-        shutil.copy2(source, temporary)
-        temporary.replace(target)
+    atomic_write(old.key_file, new.key_file.read_bytes(), is_private=True)
+    atomic_write(old.certificate_file, new.certificate_file.read_bytes())
 
 
-def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
+def _run_nvflare(home: Path, *arguments: object) -> dict[str, Any]:
     """Run an `nvflare` command and return its JSON result. NVFlare's audit records go to `home`."""
     # PYTHONUSERBASE keeps Python's user site-packages from moving to `home` along with HOME.
     environment = os.environ | {"HOME": str(home.resolve()), "PYTHONUSERBASE": getuserbase()}
     try:
-        done = _execute_nvflare(["--format", "json", *arguments], environment)
+        done = _execute_nvflare(["--format", "json", *map(str, arguments)], environment)
     except subprocess.TimeoutExpired as error:
         raise InvalidInputError(f"nvflare {arguments[0]} timed out; run the command again") from error
     try:

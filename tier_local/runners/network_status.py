@@ -2,10 +2,12 @@
 
 from contextlib import suppress
 
+from cryptography.x509 import Certificate
+
 from contracts.api.status import NetworkStatus, SiteProblem, SiteStatus
 from tier_local.network import Network
 from tier_local.provisioning.connection import ConnectionFailedError
-from tier_local.provisioning.kit import Certificate, Kit
+from tier_local.provisioning.kit import Kit, read_certificate
 from tier_local.provisioning.kit_checks import probe_server
 
 
@@ -45,5 +47,5 @@ def find_earliest_expiry(admin_kit: Kit, server: Certificate | None) -> int:
         admin_kit: The node's kit.
         server: The certificate that the server presents. After a renewal, it is the old one until a restart.
     """
-    certificates = (admin_kit.certificate(), Certificate.read(admin_kit.root_certificate_file), server)
-    return int(min(each.valid_until for each in certificates if each).timestamp())
+    certificates = (admin_kit.certificate(), read_certificate(admin_kit.root_certificate_file), server)
+    return int(min(each.not_valid_after_utc for each in certificates if each).timestamp())

@@ -17,12 +17,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
 
+from cryptography.x509 import NameOID
+
 from collegium.system.files import try_instance_lock, try_lock
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
 from collegium.system.supervisor import SignalWaiter
 from tier_local.errors import InvalidInputError, JobFailedError
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.kit import Kit, Role, get_subject
 from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
@@ -189,7 +191,8 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
     command = [
         *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.workspace), "-s", kit.startup_file_name),
-        *("--set", "secure_train=true", *own, f"org={kit.certificate().organization}", "config_folder="),
+        *("--set", "secure_train=true", *own),
+        *(f"org={get_subject(kit.certificate(), NameOID.ORGANIZATION_NAME)}", "config_folder="),
     ]
     return profile.command(command), environment
 

@@ -79,7 +79,7 @@ def _make_site(consortium: Consortium, network: str, name: str) -> str:
         "threads": consortium.threads,
     }
     hospital = init_hospital(file, render_settings(values))
-    key = provision.read_request(hospital.request_file).public_key_sha256
+    key = hospital.read_request_fingerprint()
     signed, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
     hospital.signed_file(file).write_bytes(signed)
     prepare_kit(hospital, file)

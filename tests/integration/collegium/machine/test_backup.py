@@ -90,7 +90,7 @@ def node(templates: Path, tmp_path: Path) -> Path:
 def test_restored_hospital_keeps_key_and_withdrawals_but_is_paused(hospital: Path) -> None:
     new = restore(file := back_up(hospital))
     before, after = (Hospital.load(home / "hospital.toml") for home in (hospital, new))
-    assert after.read_request_fingerprint() == before.read_request_fingerprint()
+    assert after.settings.read_request_fingerprint() == before.settings.read_request_fingerprint()
     assert ["paused" in each.read_status().problems for each in (before, after)] == [False, True]
     with open_ledger(new / "state") as ledger:
         assert len(ledger.withdrawn_hashes()) == 1
@@ -176,7 +176,12 @@ def test_restored_node_has_its_keys_and_what_it_wrote_while_running(node: Path, 
     assert b"a reason" in (restored.state_folder / "node.sqlite").read_bytes()
     assert restored.allowed_bundles == (*config.allowed_bundles, installed_bundle())
     site = Hospital.load(hospital / "hospital.toml")
-    request = ("--request", site.settings.request_file, "--fingerprint", site.read_request_fingerprint())
+    request = (
+        "--request",
+        site.settings.request_file,
+        "--fingerprint",
+        site.settings.read_request_fingerprint(),
+    )
     run("node", "certify", "north", "--config", new, *request)
 
 

@@ -29,7 +29,7 @@ def federation(tmp_path: Path) -> Iterator[Federation]:
     training = world.spec.training.model_dump() | {"secure_aggregation": True, "inner_rounds": 2}
     world.spec_file.write_bytes(changed(world.spec, training=training).canonical_bytes())
     federation = provision(world, SITES)
-    peers = {site: federation.kits[site].certificate().key_fingerprint for site in SITES}
+    peers = {site: federation.kits[site].read_key_fingerprint() for site in SITES}
     for site in SITES:
         federation.change_policy(site, peers=peers, secure_aggregation={"min_sites": 3})
     try:

@@ -96,7 +96,7 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     result = parse_data(certify(node, "hospital-1", again["request"], again["fingerprint"]))["signed_file"]
     Path(result).rename(again["signed_file"])
     assert prepare_kit(hospital, file).key_file.read_bytes() != old_key
-    assert kit.certificate().matches(kit.key_file)
+    assert kit.has_matching_key()
 
 
 @pytest.mark.parametrize(
@@ -107,8 +107,8 @@ def test_hospital_cannot_be_certified_under_another_identity(
     node: Path, tmp_path: Path, name: str, role: Role
 ) -> None:
     """The hospital's request claims to be from another hospital, the server or a node."""
-    request = provision.create_request(tmp_path / "request", NETWORK, name, role)
-    key = provision.read_request(request).public_key_sha256
+    (request := tmp_path / "sent.zip").write_bytes(provision.create_request(tmp_path, NETWORK, name, role))
+    key = provision.read_request(request.read_bytes()).public_key_sha256
     assert f"{role} {name}, not hospital-1" in error_message(certify(node, "hospital-1", request, key))
     if name != "hospital-2":
         assert "not among" in error_message(certify(node, name, request, key))

@@ -200,7 +200,7 @@ def test_deployed_workflows_and_scripts_match_the_simulator(
         plugin=plugin if trainer == "own" else None,
     )
     (file := tmp_path / "task.json").write_bytes(spec.canonical_bytes())
-    peers = {site: federation.kits[site].certificate().key_fingerprint for site in SITES}
+    peers = {site: federation.kits[site].read_key_fingerprint() for site in SITES}
     permit(workflows=[workflow], peers=peers, plugins=[plugin])
     for job in (
         arguments(federation, tmp_path / "deployed", workflow),
@@ -463,7 +463,7 @@ def test_status_lists_the_connected_sites(federation: Federation) -> None:
     sites = [{"name": "hospital-1"}, {"name": "away"}]
     status = get_network_status(Network.read(federation.network_file("status.json", sites=sites)))
     assert [site.problem for site in status.sites] == [None, "not_connected"]
-    expires = federation.kits["server"].certificate().valid_until
+    expires = federation.kits["server"].certificate().not_valid_after_utc
     assert time.time() < (status.certificate_expires_unix_s or 0) <= expires.timestamp()
 
 
@@ -504,23 +504,22 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     kit = federation.kits["hospital-1"]
     folder = world.folder / "federation"
     before, key = kit.certificate(), kit.key_file.read_bytes()
-    request = create_request(kit.folder / "request", "aurora", kit.name, kit.role)
+    request = create_request(kit.folder, "aurora", kit.name, kit.role)
     fingerprint = read_request(request).public_key_sha256
-    result = folder / "renewed.signed.zip"
     with pytest.raises(InvalidInputError, match=f"fingerprint {fingerprint}"):
-        sign_request(folder / "ca", request, kit.name, "00" * 32, result)
+        sign_request(folder / "ca", request, kit.name, "00" * 32)
     for other in ("hospital-2", "localhost"):
         with pytest.raises(InvalidInputError, match=f"site hospital-1, not {other}"):
-            sign_request(folder / "ca", request, other, fingerprint, result)
-    sign_request(folder / "ca", request, kit.name, fingerprint, result, days=400)
+            sign_request(folder / "ca", request, other, fingerprint)
+    result = sign_request(folder / "ca", request, kit.name, fingerprint)
     ca_digest = read_ca_fingerprint(folder / "ca")
     with pytest.raises(InvalidInputError, match="nvflare package"):
-        install_kit(kit.folder / "request", result, "SHA256:" + "00:" * 31 + "00", kit.folder)
-    renewed = install_kit(kit.folder / "request", result, ca_digest, kit.folder).certificate()
-    assert renewed.valid_until > before.valid_until
+        install_kit(kit.folder, result, "SHA256:" + "00:" * 31 + "00")
+    renewed = install_kit(kit.folder, result, ca_digest).certificate()
+    assert renewed.not_valid_after_utc > before.not_valid_after_utc
     assert kit.key_file.read_bytes() != key
-    assert renewed.matches(kit.key_file)
-    assert not before.matches(kit.key_file)
+    assert kit.has_matching_key()
+    assert before.public_key() != renewed.public_key()
     assert Kit.load(kit.folder) == kit
 
 

@@ -19,7 +19,7 @@ from tests.support.local_policies import policy_fields
 from tier_local.errors import InvalidInputError
 from tier_local.provisioning.connection import ConnectionFailedError
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital, prepare_kit, render_settings
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.kit import Kit, Role, get_subject
 from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.runners import participant
 from tier_local.runners.hospital_checks import hospital_checks
@@ -111,7 +111,7 @@ def failed_checks(hospital: HospitalSettings) -> dict[str, str]:
 
 def test_kit_identity_comes_from_its_certificate(site: Kit, tmp_path: Path) -> None:
     assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
-    assert site.certificate().organization == "aurora"
+    assert get_subject(site.certificate(), NameOID.ORGANIZATION_NAME) == "aurora"
     with pytest.raises(InvalidInputError, match="startup kit"):
         Kit.load(tmp_path)
 
