@@ -13,6 +13,7 @@ from typing import NoReturn
 import tomlkit
 
 from collegium.http.proxies import build_no_proxy_env
+from collegium.machine.units import COLLEGIUM_PROGRAM
 from collegium.system.sandbox import NO_SANDBOX_VARIABLE
 from collegium.system.supervisor import Isolation, Program, RestartPolicy, supervise
 from deploy.hub.certificates import key_path
@@ -23,7 +24,6 @@ from orchestrator.cli import system_users
 from orchestrator.cli.server import require_no_restore
 from orchestrator.settings import Settings
 
-COLLEGIUM_EXECUTABLE = Path(sys.executable).with_name("collegium")
 _INHERITED_VARIABLES = (NO_SANDBOX_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
 """Our variables that SuperLink and proxy inherit. Both are exposed, and others may hold passwords."""
 _RESTART_POLICY = RestartPolicy(initial_delay_s=1.0, max_delay_s=30.0, reset_after_s=60.0)
@@ -57,7 +57,7 @@ def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
 
 def supervise_components() -> None:
     """Run API, worker, SuperLink and proxy as subprocesses until a stop signal; restart any that exits."""
-    start = [str(COLLEGIUM_EXECUTABLE), "hub", "start", "--only"]
+    start = [str(COLLEGIUM_PROGRAM), "hub", "start", "--only"]
     programs = [
         Program(component, [*start, component], isolation=Isolation.WATCHED_GROUP, stop_grace_s=_STOP_GRACE_S)
         for component in Component
@@ -88,10 +88,7 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
         os.execve(sys.executable, _superlink_command(settings), superlink_environment(settings))
     if component is Component.WORKER:
         write_flower_connection(settings)
-    os.execv(
-        COLLEGIUM_EXECUTABLE,
-        [str(COLLEGIUM_EXECUTABLE), "hub", "serve" if component is Component.API else "worker"],
-    )
+    os.execl(COLLEGIUM_PROGRAM, COLLEGIUM_PROGRAM, "hub", "serve" if component is Component.API else "worker")
 
 
 def flower_connection_file(settings: Settings) -> Path:

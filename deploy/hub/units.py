@@ -3,8 +3,8 @@
 import getpass
 from pathlib import Path
 
-from collegium.system.setup import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_service_unit
-from deploy.hub.components import COLLEGIUM_EXECUTABLE, Component
+from collegium.machine.units import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_unit
+from deploy.hub.components import Component
 from deploy.hub.folders import proxy_folder, superlink_folder, writable_folders
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
@@ -17,15 +17,6 @@ _CAPABILITIES = {
 }
 
 
-def unit_folder(config: Path) -> Path:
-    """Return the folder for the hub's systemd unit files.
-
-    This is the system-wide folder if ``config`` is the default settings file, and otherwise ``systemd/`` next
-    to ``config``.
-    """
-    return SYSTEM_UNIT_FOLDER if config == DEFAULT_FILE else config.parent / "systemd"
-
-
 def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
     """Render the hub's systemd units (one service per process, and a target), by path. Writes nothing."""
     texts = {
@@ -35,7 +26,8 @@ def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
         f"[Unit]\nDescription=Collegium hub\nWants={' '.join(texts)}\n\n"
         "[Install]\nWantedBy=multi-user.target\n"
     )
-    return {unit_folder(config) / name: text.encode() for name, text in texts.items()}
+    folder = SYSTEM_UNIT_FOLDER if config == DEFAULT_FILE else config.parent / "systemd"
+    return {folder / name: text.encode() for name, text in texts.items()}
 
 
 def _service(component: Component, settings: Settings, config: Path) -> str:
@@ -43,23 +35,18 @@ def _service(component: Component, settings: Settings, config: Path) -> str:
         Component.SUPERLINK: [superlink_folder(settings)],
         Component.PROXY: [proxy_folder(settings)],
     }
-    writable = own_folders.get(component, writable_folders(settings))
+    # These start as root to read hub.toml, which their own users must not.
     starts_as_root = settings.user is not None and component in _CAPABILITIES
-    # With "!" the service starts as root to read hub.toml, which its own user must not; then it drops to that
-    # user.
-    program = f"{'!' * starts_as_root}{COLLEGIUM_EXECUTABLE}"
-    return render_service_unit(
-        f"Collegium hub: {component}",
-        user=getpass.getuser() if settings.user is None else settings.user + component.user_suffix,
-        command=[program, "hub", "start", "--only", component, "--config", config],
-        writable=writable,
-        readable=[
-            COLLEGIUM_EXECUTABLE.parent,
-            config,
-            *(path for _, path in settings if isinstance(path, Path)),
-        ],
+    return render_unit(
+        f"the hub's {component}",
+        ["hub", "start", "--only", component, "--config", config],
+        own_folders.get(component, writable_folders(settings)),
+        NO_GPU_DIRECTIVES,
+        readable=[config, *(path for _, path in settings if isinstance(path, Path))],
         unit_directives=("After=postgresql.service", f"PartOf={TARGET}"),
-        service_directives=("ProtectProc=invisible", *NO_GPU_DIRECTIVES),
+        user=getpass.getuser() if settings.user is None else settings.user + component.user_suffix,
+        starts_as_root=starts_as_root,
+        protect_proc="invisible",
         capabilities=_CAPABILITIES[component] if starts_as_root or component is Component.PROXY else "",
         wanted_by=None,
     )

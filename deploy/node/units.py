@@ -3,9 +3,14 @@
 from pathlib import Path
 
 from collegium.machine.api.store import API_FOLDER
-from collegium.machine.units import COLLEGIUM_PROGRAM, hide_paths, render_unit, want_units
+from collegium.machine.units import (
+    NO_GPU_DIRECTIVES,
+    hide_paths,
+    render_paths_directive,
+    render_unit,
+    want_units,
+)
 from collegium.system.privileges import find_owner, require_delegated
-from collegium.system.setup import NO_GPU_DIRECTIVES, render_paths_directive
 from tier_local.provisioning.members import find_members_folder
 
 _FIRST_UNPRIVILEGED_PORT = 1024
@@ -33,30 +38,27 @@ def render_node_units(
     Raises:
         UnsafePathError: This process is root, and ``server_kit`` is outside the node user's folder.
     """
-    home, start = settings_file.parent, [COLLEGIUM_PROGRAM, "node", "start", "--config", settings_file]
+    home, start = settings_file.parent, ["node", "start", "--config", settings_file]
     units = {}
     if server_kit is not None:
         if (user := find_owner(settings_file)) is not None:
             require_delegated(server_kit, user)
         is_privileged = server_port is not None and server_port < _FIRST_UNPRIVILEGED_PORT
+        capabilities = "CAP_NET_BIND_SERVICE" if is_privileged else ""
         units["collegium-server.service"] = render_unit(
             "a network's server",
-            ["PartOf=collegium-node.service"],
-            [COLLEGIUM_PROGRAM, "node", "server", "--kit", server_kit],
+            ["node", "server", "--kit", server_kit],
             [server_kit],
-            NO_GPU_DIRECTIVES,
-            capabilities="CAP_NET_BIND_SERVICE" if is_privileged else "",
+            [f"AmbientCapabilities={capabilities}", *NO_GPU_DIRECTIVES],
+            unit_directives=["PartOf=collegium-node.service"],
+            capabilities=capabilities,
         )
     if has_api:
         units["collegium-node-api.service"] = render_unit(
-            "a node's REST API",
-            [],
-            [*start, "--only=api"],
-            [home],
-            [hide_paths(server_kit), *NO_GPU_DIRECTIVES],
+            "a node's REST API", [*start, "--only=api"], [home], [hide_paths(server_kit), *NO_GPU_DIRECTIVES]
         )
     members = [find_members_folder(server_kit)] if server_kit else []
-    service_directives = [
+    directives = [
         render_paths_directive("ReadOnlyPaths", [settings_file, *members], "-"),
         hide_paths(ca_folder, server_kit, home / API_FOLDER),
         *NO_GPU_DIRECTIVES,
@@ -64,5 +66,5 @@ def render_node_units(
         "MemoryMax=80%",
     ]
     start += ["--only=signer", "--only=supernode"]
-    node = render_unit("a network's node", want_units(units), start, [home], service_directives)
+    node = render_unit("a network's node", start, [home], directives, unit_directives=want_units(units))
     return {"collegium-node.service": node, **units}

@@ -3,8 +3,12 @@
 from pathlib import Path
 
 from collegium.machine.api.store import API_FOLDER
-from collegium.machine.units import COLLEGIUM_PROGRAM, hide_paths, render_unit, want_units
-from collegium.system.setup import render_paths_directive
+from collegium.machine.units import (
+    hide_paths,
+    render_paths_directive,
+    render_unit,
+    want_units,
+)
 from tier_local.devices import count_gpus, requires_gpu
 from tier_local.provisioning.hospital import RESULTS_FOLDER, HospitalSettings
 
@@ -22,16 +26,16 @@ def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> di
     The site's service can write only to its own folders; its settings and policy are read-only. For a site
     with a GPU, the unit first creates NVIDIA's device files.
     """
-    start = [COLLEGIUM_PROGRAM, "hospital", "start", "--config", settings_file]
+    start = ["hospital", "start", "--config", settings_file]
     home, policy = settings_file.parent, hospital.policy_file
-    service_directives = [
+    directives = [
         render_paths_directive(
             "ReadOnlyPaths", [settings_file, policy if policy.parent == home else policy.parent], "-"
         ),
         hide_paths(home / API_FOLDER, home / RESULTS_FOLDER),
     ]
     if requires_gpu(hospital.device) or (hospital.device == "auto" and count_gpus()):
-        service_directives += _GPU_DIRECTIVES
+        directives += _GPU_DIRECTIVES
     writable = [
         home,
         *(path for path in (hospital.kit, hospital.state_folder) if not path.is_relative_to(home)),
@@ -40,21 +44,15 @@ def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> di
     units = {}
     if hospital.api is not None:
         # Not PartOf the site's unit: the API must stay up to say why the site is down.
-        api_directives = [render_paths_directive("ReadOnlyPaths", [settings_file])]
         units["collegium-hospital-api.service"] = render_unit(
             "a hospital's REST API",
-            [],
             [*start, "--only=api"],
             [*writable, hospital.model_cache, policy.parent],
-            api_directives,
-            readable,
+            [render_paths_directive("ReadOnlyPaths", [settings_file])],
+            readable=readable,
         )
+    start.append("--only=site")
     site = render_unit(
-        "a hospital's site",
-        want_units(units),
-        [*start, "--only=site"],
-        writable,
-        service_directives,
-        readable,
+        "a hospital's site", start, writable, directives, readable=readable, unit_directives=want_units(units)
     )
     return {"collegium-hospital.service": site, **units}

@@ -26,6 +26,7 @@ from collegium.cli.main import app
 from collegium.cli.output import CommandError
 from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
 from collegium.machine import commands as machine
+from collegium.machine.units import render_paths_directive
 from collegium.system import privileges
 from collegium.system.privileges import (
     Account,
@@ -35,7 +36,7 @@ from collegium.system.privileges import (
     require_root_only,
     switch_to_owner,
 )
-from collegium.system.setup import SystemSetupError, render_paths_directive
+from collegium.system.setup import SystemSetupError
 from collegium.verify.artifact_source import open_source
 from collegium.verify.errors import ArtifactSourceError
 from contracts.digests import sha256_digest
