@@ -6,7 +6,7 @@ import pwd
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from types import GenericAlias
@@ -36,21 +36,6 @@ def validate_input(kind: type[_T], value: object) -> _T:
         return TypeAdapter(kind).validate_python(value)
     except ValidationError as error:
         raise bad_input(describe_validation_error(error, "the settings")) from None
-
-
-def require_unchanged(file: Path, options: Mapping[str, tuple[object, object]]) -> None:
-    """Refuse the options of a repeated ``init`` that differ from the settings, instead of ignoring them.
-
-    Args:
-        file: The settings file.
-        options: For each option, the given value (None if omitted) and the one that is in force.
-    """
-    for option, (given, current) in options.items():
-        if given is not None and given != current:
-            raise bad_input(
-                f"{option} differs from the installation, and `init` changes no setting: edit {file}. "
-                "Names and the server's address are part of the certificates, and need a new installation"
-            )
 
 
 def option_or_prompt(given: str | Path | None, option: str, prompt: str, default: str | None = None) -> str:

@@ -1,7 +1,8 @@
-"""The ``backup``, ``restore`` and ``upgrade`` commands of a node and of a hospital."""
+"""The ``backup``, ``restore`` and ``upgrade`` commands of a node or a hospital, and options of ``init``."""
 
 import os
 import time
+from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
@@ -14,6 +15,30 @@ from collegium.machine.token_cli import ConfigOption
 
 if TYPE_CHECKING:
     from collegium.system.settings_file import Machine
+
+FolderOption = Annotated[
+    Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
+]
+UserOption = Annotated[
+    str | None, typer.Option(help="The service's system user (as root), if not the default.")
+]
+
+
+@dataclass(frozen=True)
+class InitOptions:
+    """The options that ``node init`` and ``hospital init`` share."""
+
+    proxy_url: Annotated[
+        str | None,
+        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
+    ] = None
+    api_port: Annotated[
+        int | None,
+        typer.Option(min=0, help="Loopback port of the REST API; 0 for none. Default: 8110, at a node 8111."),
+    ] = None
+    folder: FolderOption = None
+    user: UserOption = None
+    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False
 
 
 class _Maintenance(Protocol):
@@ -61,12 +86,8 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
     @app.result_command("restore")
     def restore(
         file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
-        folder: Annotated[
-            Path | None, typer.Option(readable=False, help="A new or empty folder, if not the default.")
-        ] = None,
-        user: Annotated[
-            str | None, typer.Option(help="The service's system user (as root), if not the default.")
-        ] = None,
+        folder: FolderOption = None,
+        user: UserOption = None,
     ) -> CommandResult:
         """Set up a new machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
         from collegium.system.privileges import resolve_folder

@@ -1,7 +1,6 @@
 """``collegium node``: the commands that need both tiers, added to those of ``tier_global``."""
 
 import os
-import shlex
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -15,7 +14,7 @@ from collegium.cli.output import (
     print_status,
 )
 from collegium.machine.errors import translate_errors
-from collegium.machine.maintenance_cli import build_maintenance_app
+from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
 from tier_global.cli import main
 from tier_global.cli.common import OwnerKeyOption
@@ -46,57 +45,30 @@ def init(
         int | None,
         typer.Option(min=1, max=65535, help="Free loopback port for the SuperNode. Default: 9094."),
     ] = None,
-    proxy_url: Annotated[
-        str | None,
-        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
-    ] = None,
-    api_port: Annotated[
-        int | None, typer.Option(min=0, help="Loopback port of the REST API; 0 for no API. Default: 8111.")
-    ] = None,
-    folder: Annotated[
-        Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
-    ] = None,
-    user: Annotated[str | None, typer.Option(help="The node's system user (as root, with --folder).")] = None,
     server_user: Annotated[
         str | None, typer.Option(help="The server's system user (as root, with --folder).")
     ] = None,
     owner_key_file: OwnerKeyOption = None,
-    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
+    *,
+    shared: Annotated[InitOptions, InitOptions],
 ) -> CommandResult:
     """Set up a network's node and enrol it with the hub.
 
     Creates its keys, NVFlare configuration, node.toml and systemd units. Existing keys and settings are kept.
     """
     from collegium.http.ca_bundle import CA_VARIABLE
-    from collegium.machine.commands import (
-        chown_subfolder,
-        make_folder,
-        option_or_prompt,
-        require_unchanged,
-        run_as_owner,
-    )
-    from collegium.machine.service_options import ServiceOptions, describe_service, describe_start
-    from collegium.machine.units import install_units
-    from collegium.system.privileges import resolve_folder
-    from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
-    from collegium.system.setup import enable_unit, require_systemd
+    from collegium.machine.commands import chown_subfolder, make_folder, option_or_prompt, run_as_owner
+    from collegium.machine.installation import Installation
     from contracts.protocol.invite import InvalidInviteError, Invite
     from deploy.node import setup
     from deploy.node.units import render_node_units
     from tier_global.cli.settings import settings_as_owner
     from tier_global.keys import read_key
-    from tier_global.node.config import SETTINGS_FILE
     from tier_local.network import Network
 
-    service = ServiceOptions(proxy_url, api_port)
-    is_default_folder = folder is None
-    is_system_install = is_default_folder and os.geteuid() == 0
-    if is_system_install:
-        user, server_user = user or "collegium-node", server_user or "collegium-server"
-    if start:
-        require_systemd(is_system_install=is_system_install)
-    home = resolve_folder(folder or default_folder("node"))
-    settings_file = home / SETTINGS_FILE
+    installation = Installation("node", shared)
+    home, settings_file = installation.home, installation.file
+    server_user = server_user or ("collegium-server" if installation.is_system_install else None)
     parsed_invite = options = None
     if invite is not None or not (home / setup.ENROLMENT_FILE).exists():
         file = Path(option_or_prompt(invite, "--invite", "the invite file"))
@@ -104,7 +76,7 @@ def init(
             parsed_invite = Invite.parse(_read_checked(file))
         except InvalidInviteError as error:
             raise bad_input(f"{file}: {error}") from None
-    if not settings_file.exists():
+    if installation.is_new:
         names = site or option_or_prompt(None, "--site", "the hospitals' names, separated by spaces").split()
         prompt = "the host name at which the hospitals reach this machine"
         options = setup.NodeOptions(
@@ -115,70 +87,50 @@ def init(
                 server_port or 8102,
             ),
             own_ca=_read_checked(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
-            extra_settings={"supernode_port": supernode_port or 9094, **service.build_settings("node")},
+            extra_settings={"supernode_port": supernode_port or 9094, **installation.build_settings()},
         )
     else:
         with settings_as_owner(settings_file) as (config, _):
             network = Network.read(settings_file)
             host, port = setup.read_server_address(network)
-        service.require_unchanged(settings_file, config.proxy_url, config.api)
-        require_unchanged(
-            settings_file,
-            {
-                "--rpc-url": (rpc_url, config.rpc_url),
-                "--site": (set(site) if site else None, {each.name for each in network.sites}),
-                "--server-host": (server_host, host),
-                "--server-port": (server_port, port),
-                "--supernode-port": (supernode_port, config.supernode_port),
-            },
+        installation.require_unchanged(
+            config.proxy_url,
+            config.api,
+            rpc_url=(rpc_url, config.rpc_url),
+            site=(set(site) if site else None, {each.name for each in network.sites}),
+            server_host=(server_host, host),
+            server_port=(server_port, port),
+            supernode_port=(supernode_port, config.supernode_port),
         )
     owner = None if owner_key_file is None else read_key(owner_key_file)
-    make_folder(home, user)
+    make_folder(home, installation.user)
     summary = run_as_owner(
         home, setup.NodeSummary, lambda: setup.set_up_node(home, parsed_invite, options, owner)
     )
+    config = setup.load_checked_config(settings_file)
     # Only the default location: the node's user can edit node.toml.
-    if server_user is not None and summary.server_kit == home / setup.SERVER_KIT:
+    if server_user is not None and config.server_kit == home / setup.SERVER_KIT:
         chown_subfolder(home, setup.SERVER_KIT, server_user)
-    texts = render_node_units(
-        settings_file,
-        summary.server_kit,
-        summary.ca_folder,
-        summary.server_port,
-        has_api=bool(summary.api_url),
-    )
-    notices = install_units(texts, home, is_system_install=is_system_install)
-    if start:
-        enable_unit("collegium-node")
+    units = render_node_units(settings_file, config, summary.server_port)
     lines = [
-        f"{summary.network} is in {home}, with its settings in {settings_file.name}"
-        + (" unchanged." if options is None else "."),
+        *installation.finish(units, config.proxy_url, config.api),
         "Back up its keys with `collegium node backup`.",
-        *describe_service(home, summary.api_url, has_proxy=summary.has_proxy),
-        *notices,
         "",
         f"The hub's admin will call you about enrolment {summary.enrolment}. Read out this check number:",
         f"  {summary.check_number}",
         "",
         "Compare this with a member of the council, by telephone and not through the hub:",
+        f"  network         {summary.network}",
         f"  enrolment       {summary.enrolment}",
         f"  your account    {summary.address}",
         f"  signing key     {summary.signer}",
         f"  council         {summary.council}",
         f"  sha256sum of deployment.json  {summary.deployment_sha256}",
-        *(
-            ["", "Tell your hospitals the CA fingerprint:", f"  {summary.ca_fingerprint}"]
-            if summary.ca_fingerprint
-            else []
-        ),
-        "",
-        "Next:",
-        *([] if is_default_folder else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(settings_file))}"]),
-        "  collegium node doctor",
-        *([] if start else [describe_start("node", home, is_system_install=is_system_install)]),
     ]
-    data = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
-    return CommandResult({**data, "config": str(settings_file)}, "\n".join(lines))
+    if summary.ca_fingerprint:
+        lines += ["", "Tell your hospitals the CA fingerprint:", f"  {summary.ca_fingerprint}"]
+    lines += installation.describe_next_steps()
+    return CommandResult({**vars(summary), "config": str(settings_file)}, "\n".join(lines))
 
 
 def _read_checked(file: str | Path) -> str:

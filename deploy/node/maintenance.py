@@ -50,7 +50,7 @@ def upgrade(file: Path) -> dict[str, str]:
     )
     if (kit := config.server_kit) is not None:
         run_as_owner(kit, type(None), lambda: _upgrade_kit(kit))
-    return render_node_units(file, kit, config.ca_folder, port, has_api=config.api is not None)
+    return render_node_units(file, config, port)
 
 
 def finish_restore(file: Path, _old_folder: Path) -> None:

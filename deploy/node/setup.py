@@ -65,7 +65,7 @@ class NodeOptions:
 
 @dataclass(frozen=True)
 class NodeSummary:
-    """The result of a node's setup: values to verify out of band, and folders that the systemd units need."""
+    """The result of a node's setup: values to verify out of band, and the port of its server."""
 
     network: str
     enrolment: int
@@ -76,11 +76,7 @@ class NodeSummary:
     deployment_sha256: str
     ca_fingerprint: str | None
     """Fingerprint of the network's CA, if it has one."""
-    server_kit: Path | None
-    ca_folder: Path | None
     server_port: int | None
-    api_url: str | None
-    has_proxy: bool
 
 
 @translate_errors()
@@ -128,11 +124,7 @@ def set_up_node(
         council=council,
         deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
         ca_fingerprint=provision.read_ca_fingerprint(ca_folder) if ca_folder and ca_folder.exists() else None,
-        server_kit=config.server_kit,
-        ca_folder=ca_folder,
         server_port=read_server_address(network)[1],
-        api_url=config.api.url if config.api else None,
-        has_proxy=config.proxy_url is not None,
     )
 
 

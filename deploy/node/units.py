@@ -11,36 +11,29 @@ from collegium.machine.units import (
     want_units,
 )
 from collegium.system.privileges import find_owner, require_delegated
+from tier_global.node.config import NodeConfig
 from tier_local.provisioning.members import find_members_folder
 
 _FIRST_UNPRIVILEGED_PORT = 1024
 
 
-def render_node_units(
-    settings_file: Path,
-    server_kit: Path | None,
-    ca_folder: Path | None,
-    server_port: int | None = None,
-    *,
-    has_api: bool = False,
-) -> dict[str, str]:
+def render_node_units(settings_file: Path, config: NodeConfig, server_port: int | None) -> dict[str, str]:
     """Render the systemd units of a node, its NVFlare server and its API, by file name. Writes nothing.
 
-    The node's unit starts and stops the server's, and cannot access the server's or the CA's folder.
+    The node's unit starts and stops the server's, and cannot access the server's or the CA's folder. The
+    API's unit may change the settings and use the CA.
 
     Args:
-        settings_file: The path of ``node.toml``.
-        server_kit: The NVFlare server's kit, which may belong to another user; None if there is no server.
-        ca_folder: The CA's folder, which is hidden from the node.
+        settings_file: The path of ``node.toml``. Unlike ``config.file``, its user cannot redirect it.
+        config: Its content. The ``server_kit`` that it names may belong to another user.
         server_port: The server's port. One below 1024 needs a capability.
-        has_api: Whether the node serves a REST API. Its unit may change the settings and use the CA.
 
     Raises:
         UnsafePathError: This process is root, and ``server_kit`` is outside the node user's folder.
     """
     home, start = settings_file.parent, ["node", "start", "--config", settings_file]
     units = {}
-    if server_kit is not None:
+    if (server_kit := config.server_kit) is not None:
         if (user := find_owner(settings_file)) is not None:
             require_delegated(server_kit, user)
         is_privileged = server_port is not None and server_port < _FIRST_UNPRIVILEGED_PORT
@@ -53,14 +46,14 @@ def render_node_units(
             unit_directives=["PartOf=collegium-node.service"],
             capabilities=capabilities,
         )
-    if has_api:
+    if config.api is not None:
         units["collegium-node-api.service"] = render_unit(
             "a node's REST API", [*start, "--only=api"], [home], [hide_paths(server_kit), *NO_GPU_DIRECTIVES]
         )
     members = [find_members_folder(server_kit)] if server_kit else []
     directives = [
         render_paths_directive("ReadOnlyPaths", [settings_file, *members], "-"),
-        hide_paths(ca_folder, server_kit, home / API_FOLDER),
+        hide_paths(config.ca_folder, server_kit, home / API_FOLDER),
         *NO_GPU_DIRECTIVES,
         "# A malicious hub can send more data than fits in memory.",
         "MemoryMax=80%",

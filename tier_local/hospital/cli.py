@@ -25,7 +25,7 @@ from collegium.cli.output import (
     print_status,
 )
 from collegium.machine.errors import translate_errors
-from collegium.machine.maintenance_cli import build_maintenance_app
+from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
 
 if TYPE_CHECKING:
@@ -77,18 +77,8 @@ def init(
     device: Annotated[
         str | None, typer.Option(help="cpu, cuda or cuda:N. Default: auto, a GPU if there is one.")
     ] = None,
-    proxy_url: Annotated[
-        str | None,
-        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
-    ] = None,
-    api_port: Annotated[
-        int | None, typer.Option(min=0, help="Loopback port of the REST API; 0 for no API. Default: 8110.")
-    ] = None,
-    folder: Annotated[
-        Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
-    ] = None,
-    user: Annotated[str | None, typer.Option(help="The site's system user (as root, with --folder).")] = None,
-    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
+    *,
+    shared: Annotated[InitOptions, InitOptions],
 ) -> CommandResult:
     """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
     from collegium.http.proxies import apply_proxy_settings
@@ -98,28 +88,20 @@ def init(
         make_folder,
         option_or_prompt,
         owner_name,
-        require_unchanged,
         run_as_owner,
     )
-    from collegium.machine.service_options import ServiceOptions, describe_service, describe_start
-    from collegium.machine.units import install_units
-    from collegium.system.privileges import find_owner, resolve_folder
-    from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
-    from collegium.system.setup import enable_unit, require_systemd
+    from collegium.machine.installation import Installation
+    from collegium.system.privileges import find_owner
     from tier_local.data.records import RECORD_FILES
     from tier_local.hospital.units import render_hospital_units
     from tier_local.models.model_cache import add_by_name
     from tier_local.provisioning import hospital as hospitals
 
-    service = ServiceOptions(proxy_url, api_port)
-    is_system_install = folder is None and os.geteuid() == 0
-    if start:
-        require_systemd(is_system_install=is_system_install)
-    home = resolve_folder(folder or default_folder("hospital"))
-    file = home / hospitals.SETTINGS_FILE
+    installation = Installation("hospital", shared)
+    home, file = installation.home, installation.file
     # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
     text, records = None, data_folder and data_folder.absolute()
-    if not file.exists():
+    if installation.is_new:
         real = (records or home / "records").resolve()
         text = hospitals.render_settings(
             {
@@ -133,29 +115,25 @@ def init(
                 "model_cache": model_cache and model_cache.resolve(),
                 "threads": threads or min(256, len(os.sched_getaffinity(0))),
                 "device": device,
-                **service.build_settings("hospital"),
+                **installation.build_settings(),
             }
         )
-    make_folder(home, user or ("collegium-hospital" if is_system_install else None))
+    make_folder(home, installation.user)
     hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
     if text is None:
-        service.require_unchanged(file, hospital.proxy_url, hospital.api)
-        require_unchanged(
-            file,
-            {
-                "--name": (name, hospital.name),
-                "--network": (network, hospital.network),
-                "--ca-fingerprint": (ca_fingerprint, hospital.ca_fingerprint),
-                "--data": (records and records.resolve(), hospital.data_folder.resolve()),
-                "--model-cache": (model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
-                "--threads": (threads, hospital.threads),
-                "--device": (device, hospital.device),
-            },
+        installation.require_unchanged(
+            hospital.proxy_url,
+            hospital.api,
+            name=(name, hospital.name),
+            network=(network, hospital.network),
+            ca_fingerprint=(ca_fingerprint, hospital.ca_fingerprint),
+            data=(records and records.resolve(), hospital.data_folder.resolve()),
+            model_cache=(model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
+            threads=(threads, hospital.threads),
+            device=(device, hospital.device),
         )
     if hospital.api is not None:
         run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
-    texts = render_hospital_units(file, hospital)
-    notices = install_units(texts, home, is_system_install=is_system_install)
     key = run_as_owner(home, str, hospital.read_request_fingerprint)
     # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
     is_access_granted = (
@@ -169,26 +147,14 @@ def init(
         apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
         wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
         run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
-    if start:
-        enable_unit("collegium-hospital")
-    lines = [
-        f"{hospital.name} is in {home}, with its settings in {file.name}" + ("." if text else " unchanged."),
-        *(
-            [f"The user {owner_name(home)} may now read the records in {records} (through an ACL)."]
-            * is_access_granted
-        ),
-        *describe_service(
-            home, hospital.api.url if hospital.api else None, has_proxy=bool(hospital.proxy_url)
-        ),
-        *notices,
+    lines = installation.finish(render_hospital_units(file, hospital), hospital.proxy_url, hospital.api)
+    if is_access_granted:
+        lines.append(f"The user {owner_name(home)} may now read the records in {records} (through an ACL).")
+    request = [] if hospital.has_kit else _request_instructions(hospital, file, key)
+    lines += [
         f"Read its policy, {hospital.policy_file}. The initial policy permits no task until you approve it.",
         'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
-        "",
-        "Next:",
-        *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
-        *([] if hospital.has_kit else _request_instructions(hospital, file, key)),
-        *([] if start else [describe_start("hospital", home, is_system_install=is_system_install)]),
-        "  collegium hospital doctor",
+        *installation.describe_next_steps(*request),
         "  collegium hospital approve    # when your network has offered a task",
     ]
     data = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}

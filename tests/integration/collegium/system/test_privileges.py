@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import termios
+import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -51,6 +52,7 @@ from orchestrator.settings import Settings, SettingsError, build_settings
 from tier_global.cli import start
 from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
+from tier_global.node.config import NodeConfig
 from tier_local.cli import jobs as inner_cli
 from tier_local.errors import InvalidInputError
 from tier_local.models import model_cache
@@ -241,7 +243,11 @@ def test_node_user_cannot_choose_the_server_user(root_folder: Path, kit: str) ->
     with pytest.raises(UnsafePathError):
         node_setup.renew(settings)
     with pytest.raises(UnsafePathError):
-        units.render_node_units(settings, root_folder / kit, None)
+        units.render_node_units(settings, with_server_kit(root_folder / kit), None)
+
+
+def with_server_kit(kit: Path) -> NodeConfig:
+    return NodeConfig.model_validate(tomllib.loads(NODE + NETWORK) | {"server_kit": kit})
 
 
 def test_server_runs_as_the_owner_of_its_kit(root_folder: Path) -> None:
@@ -253,7 +259,7 @@ def test_server_runs_as_the_owner_of_its_kit(root_folder: Path) -> None:
     for kit, user in ((given, OTHER), (linked, USER)):
         assert (
             f"User={user.pw_name}\n"
-            in units.render_node_units(settings, kit, None)["collegium-server.service"]
+            in units.render_node_units(settings, with_server_kit(kit), None)["collegium-server.service"]
         )
 
 

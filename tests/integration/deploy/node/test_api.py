@@ -4,11 +4,13 @@ from pathlib import Path
 
 import pytest
 
+from collegium.system.api_settings import ApiSettings
 from deploy.node.api import API
 from deploy.node.units import render_node_units
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
 from tests.unit.tier_global.node.test_node_files import CONFIG
+from tier_global.node.config import NodeConfig
 from tier_local.network import Network
 from tier_local.provisioning.members import edit_members, read_members
 
@@ -47,5 +49,8 @@ def test_last_hospital_stays_listed_but_loses_its_key(file: Path) -> None:
 
 @pytest.mark.parametrize(("port", "privileged"), [(443, ["collegium-server.service"]), (8102, [])])
 def test_only_a_server_on_a_low_port_gets_a_capability(file: Path, port: int, privileged: list[str]) -> None:
-    units = render_node_units(file, file.parent, None, port, has_api=True)
+    config = NodeConfig.load(file).model_copy(
+        update={"server_kit": file.parent, "api": ApiSettings(port=8111)}
+    )
+    units = render_node_units(file, config, port)
     assert [name for name, text in units.items() if "AmbientCapabilities=CAP_NET_BIND" in text] == privileged

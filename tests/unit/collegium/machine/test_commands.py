@@ -18,9 +18,7 @@ from tier_local.provisioning.hospital import HospitalSettings
 HOSPITAL = HospitalSettings(
     name="one", network="north", ca_fingerprint="ab" * 32, data_folder=Path("/Süd's records")
 )
-SUMMARY = NodeSummary(
-    "north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None, 443, None, False
-)
+SUMMARY = NodeSummary("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, 443)
 
 
 @pytest.fixture(autouse=True)
