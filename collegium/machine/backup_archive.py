@@ -22,8 +22,10 @@ from pydantic import BaseModel
 
 import collegium
 from collegium.cli.output import bad_input
-from collegium.machine.api.store import ApiStore
+from collegium.machine.api.store import API_FOLDER, DATABASE_FILE, ApiStore
+from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError
+from collegium.system.api_settings import ApiSettings
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer
 from collegium.system.settings_file import Machine
 from contracts.api.status import UnixSeconds
@@ -71,13 +73,21 @@ class BackupWriter:
 
 
 @contextmanager
-def open_backup(out: BinaryIO, machine: Machine, home: Path) -> Iterator[BackupWriter]:
-    """Start a backup of the machine whose folder is `home`, and complete it when the block ends."""
+def open_backup(
+    out: BinaryIO, machine: Machine, file: Path, api: ApiSettings | None
+) -> Iterator[BackupWriter]:
+    """Start a backup with a machine's settings ``file``, refusals and API files; the block adds the rest."""
+    home = file.parent
     manifest = BackupManifest(
         machine=machine, folder=home, version=collegium.__version__, created_unix_s=int(time.time())
     )
     with ZipFile(out, "w", ZIP_DEFLATED) as archive:
-        yield BackupWriter(archive, home)
+        backup = BackupWriter(archive, home)
+        backup.add_bytes(home / f"{machine}.toml", file.read_bytes())
+        backup.add_entries(home, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
+        if api is not None:
+            backup.add_files(*(home / each for each in (api.certificate_file, api.key_file) if each))
+        yield backup
         archive.writestr(_MANIFEST_FILE, manifest.model_dump_json())
 
 

@@ -3,12 +3,11 @@
 from pathlib import Path
 from typing import BinaryIO
 
-from collegium.machine.api.store import API_FOLDER, DATABASE_FILE
 from collegium.machine.backup_archive import open_backup, read_entries
-from collegium.machine.commands import REFUSALS_FOLDER, chown_subfolder, run_as_owner
+from collegium.machine.commands import chown_subfolder, run_as_owner
 from collegium.machine.errors import ConflictError
 from collegium.system.privileges import find_owner
-from collegium.system.settings_file import resolve_paths, update_setting
+from collegium.system.settings_file import update_setting
 from deploy.node.setup import (
     ENROLMENT_FILE,
     SERVER_KIT,
@@ -18,13 +17,13 @@ from deploy.node.setup import (
 )
 from deploy.node.units import render_node_units
 from tier_global.flower.bundle import installed_bundle
-from tier_global.node.config import SETTINGS_FILE, NodeConfig
+from tier_global.node.config import NodeConfig
 from tier_global.node.factory import list_database_files
 from tier_global.supernode.supervisor import is_running
 from tier_local.network import Network
 from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.provisioning.members import edit_members
-from tier_local.runners.participant import get_running_pid
+from tier_local.runners.participant import upgrade_kit
 
 RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "
@@ -49,7 +48,7 @@ def upgrade(file: Path) -> dict[str, str]:
         file.parent, tuple[str | None, int | None], lambda: _upgrade_node(NodeConfig.load(file))
     )
     if (kit := config.server_kit) is not None:
-        run_as_owner(kit, type(None), lambda: _upgrade_kit(kit))
+        run_as_owner(kit, type(None), lambda: upgrade_kit(kit))
     return render_node_units(file, config, port)
 
 
@@ -75,18 +74,14 @@ def _read_kit(kit: Path) -> dict[Path, bytes]:
 
 def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: BinaryIO) -> list[str]:
     home, network, notices = config.file.parent, Network.read(config.file), []
-    with open_backup(out, "node", home) as backup:
-        backup.add_bytes(home / SETTINGS_FILE, config.file.read_bytes())
+    with open_backup(out, "node", config.file, config.api) as backup:
         backup.add_files(config.key_file, config.flower_key_file, *home.glob("*.key"))
         backup.add_files(config.deployment_file, config.ca_file, config.hub_ca_file)
-        backup.add_entries(home, ENROLMENT_FILE, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
+        backup.add_entries(home, ENROLMENT_FILE)
         for path in (*list_database_files(config), get_members_folder(config)):
             backup.add_entries(path.parent, path.name)
         if network.admin_kit is not None:
             backup.add_entries(network.admin_kit, *CONFIG_FOLDERS)
-        if config.api is not None:
-            api = resolve_paths(home, config.api)
-            backup.add_files(api.certificate_file, api.key_file)
         if (ca := config.ca_folder) is not None:
             if ca.exists() and ca.resolve().is_relative_to(home):
                 backup.add_entries(ca, ".")
@@ -105,11 +100,5 @@ def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
         update_setting(config.file, "allowed_bundles", [*config.allowed_bundles, bundle])
     network = Network.read(config.file)
     if network.admin_kit is not None:
-        _upgrade_kit(network.admin_kit)
+        upgrade_kit(network.admin_kit)
     return read_server_address(network)
-
-
-def _upgrade_kit(folder: Path) -> None:
-    if get_running_pid(kit := Kit.load(folder)) is not None:
-        raise ConflictError("the network's server is running: stop it first", "running")
-    kit.write_local_config()

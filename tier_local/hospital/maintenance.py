@@ -3,16 +3,13 @@
 from pathlib import Path
 from typing import BinaryIO
 
-from collegium.machine.api.store import API_FOLDER, DATABASE_FILE
 from collegium.machine.backup_archive import open_backup
-from collegium.machine.commands import REFUSALS_FOLDER, run_as_owner
-from collegium.machine.errors import ConflictError
-from collegium.system.settings_file import resolve_paths
+from collegium.machine.commands import run_as_owner
 from contracts.digests import ZERO_DIGEST
 from tier_local.hospital.units import render_hospital_units
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital
-from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
-from tier_local.runners.participant import get_running_pid
+from tier_local.provisioning.kit import CONFIG_FOLDERS
+from tier_local.runners.participant import upgrade_kit
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.site.policy.privacy_budget import RESTORED_FILE
@@ -59,24 +56,18 @@ def upgrade(file: Path) -> dict[str, str]:
 def _write_backup(file: Path, out: BinaryIO) -> None:
     settings, home = HospitalSettings.read(file), file.parent
     state, kill_switch = settings.state_folder, read_policy(settings.policy_file).kill_switch_file
-    with open_backup(out, "hospital", home) as backup:
-        backup.add_bytes(home / "hospital.toml", file.read_bytes())
+    with open_backup(out, "hospital", file, settings.api) as backup:
         backup.add_files(settings.policy_file)
         # A restored site starts paused, because it would train on records that were withdrawn since.
         backup.add_bytes(settings.policy_file.with_name(kill_switch), b"")
         backup.add_entries(settings.kit, *CONFIG_FOLDERS)
-        backup.add_entries(
-            home, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}", settings.signed_file(file).name
-        )
+        backup.add_entries(home, settings.signed_file(file).name)
         backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
         with egress.lock_egress_log(state) as log:
             backup.add_entries(state, egress.LOG_FILE, egress.HEAD_FILE)
             # Private tasks must not spend again what was spent after this row.
             marker, head = state / RESTORED_FILE, log.rows[-1].hash if log.rows else ZERO_DIGEST
             backup.add_bytes(marker, marker.read_bytes() if marker.exists() else head.encode())
-        if settings.api is not None:
-            api = resolve_paths(home, settings.api)
-            backup.add_files(api.certificate_file, api.key_file)
 
 
 def _upgrade(file: Path) -> HospitalSettings:
@@ -84,7 +75,5 @@ def _upgrade(file: Path) -> HospitalSettings:
     # Not left to `init_hospital`, which would replace a missing policy with the default one.
     read_policy(settings.policy_file)
     if settings.has_kit:
-        if get_running_pid(kit := Kit.load(settings.kit)) is not None:
-            raise ConflictError("the site is running: stop it first", "running")
-        kit.write_local_config()
+        upgrade_kit(settings.kit)
     return init_hospital(file, None)

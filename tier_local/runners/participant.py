@@ -19,6 +19,7 @@ from typing import BinaryIO
 
 from cryptography.x509 import NameOID
 
+from collegium.machine.errors import ConflictError
 from collegium.system.files import try_instance_lock, try_lock
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
@@ -131,6 +132,13 @@ def get_running_pid(kit: Kit) -> int | None:
     except FileNotFoundError:
         pass
     return None
+
+
+def upgrade_kit(folder: Path) -> None:
+    """Write this version's NVFlare settings into a kit. Raises `ConflictError` if the kit is in use."""
+    if get_running_pid(kit := Kit.load(folder)) is not None:
+        raise ConflictError(f"the {kit.role} is running: stop it first", "running")
+    kit.write_local_config()
 
 
 def has_changed_since_start(kit: Kit, file: Path) -> bool:
