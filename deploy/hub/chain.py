@@ -1,7 +1,7 @@
 """Chain access of the ``hub`` commands: contract deployment and health checks."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Annotated
 
 from pydantic import BaseModel, Field
@@ -13,9 +13,7 @@ from collegium.chain.key_file import read_key
 from collegium.chain.provider_check import check_provider
 from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.system.checks import Check, failed, note, ok
-from collegium.verify.anchors import read_anchors
 from collegium.verify.deployed import describe_wrong_contracts
-from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import derive_address
 from deploy.hub.expiry_checks import check_gas_balance, count_affordable_rounds, gas_price_wei
@@ -28,7 +26,7 @@ _BALANCE_POLL_S = 3.0
 
 
 class DeploymentPlan(BaseModel):
-    """Parameters for deploying a new consortium's contracts; see ``collegium hub init --help``."""
+    """The arguments of ``deploy`` for a new consortium's contracts; see ``collegium hub init --help``."""
 
     members: tuple[str, ...]
     threshold: Annotated[int, Field(ge=1)]
@@ -71,18 +69,8 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan, gas_timeout_s: fl
         if finding.state == "failed":
             raise CommandError(f"rpc_url in hub.toml: {finding.detail}", code="chain_error")
     _wait_for_gas(chain, relayer, gas_timeout_s)
-    return deploy(
-        settings.chain_rpc_url(),
-        read_key(settings.relayer_key()),
-        plan.members,
-        plan.threshold,
-        helper=plan.helper or relayer,
-        min_phase_s=plan.min_phase_s,
-        token=plan.token,
-        test_token_holder=plan.test_token_holder,
-        collateral=plan.collateral,
-        randomness=plan.randomness,
-    )
+    arguments = plan.model_dump() | {"helper": plan.helper or relayer}
+    return deploy(settings.chain_rpc_url(), read_key(settings.relayer_key()), **arguments)
 
 
 def _wait_for_gas(chain: Rpc, relayer: str, timeout_s: float) -> None:
@@ -156,11 +144,3 @@ def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
         "blockhash differs from this chain's block hashes, as on Arbitrum: the sequencer can choose the "
         "seeds, and validators cannot check old ones; see docs/how-to/chains.md for another source",
     )
-
-
-def read_anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
-    """Read the checkpoints of the hub's audit log that the accounts in ``senders`` stored on chain.
-
-    Each checkpoint (epoch) is a range of log rows and their Merkle root.
-    """
-    return read_anchors(settings.chain_rpc_url(), settings.deployment(), senders)

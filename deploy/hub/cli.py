@@ -18,11 +18,12 @@ from collegium.cli.output import (
     print_status,
 )
 from collegium.system.privileges import acting_as
-from deploy.hub.components import Component, exec_component, listen_addresses
+from deploy.hub.components import Component, exec_component, listen_addresses, supervise_components
 from deploy.hub.errors import translate_errors
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import read_deployment_file
 from orchestrator.cli.server import ConfigOption, audit_local_operation, load_hub_settings, require_schema
+from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
 
@@ -114,21 +115,18 @@ def init(
             randomness=randomness,
         )
         plan = validate_plan(plan)
-    files = {
-        "certificate_file": certificate_file,
-        "certificate_key_file": certificate_key_file,
-        "ca_file": ca_file,
-    }
-    urls = {
+    named = {
         "public_url": public_url and public_url.rstrip("/"),
         "rpc_url": rpc_url,
         "database_url": database_url,
+        "certificate_file": certificate_file and certificate_file.absolute(),
+        "certificate_key_file": certificate_key_file and certificate_key_file.absolute(),
+        "ca_file": ca_file and ca_file.absolute(),
     }
     overrides: dict[str, object] = {
         name: value for name, _, value in (each.partition("=") for each in set or ())
     }
-    overrides |= {name: str(file.absolute()) for name, file in files.items() if file is not None}
-    overrides |= {name: url for name, url in urls.items() if url is not None}
+    overrides |= {name: str(value) for name, value in named.items() if value is not None}
     config = _target_config()
     if start:
         require_systemd(is_system_install=config == DEFAULT_FILE)
@@ -138,16 +136,12 @@ def init(
     if start:
         start_units(settings := load_hub_settings())
         text = f"The hub is running at {settings.public_url}. Check it with `collegium hub doctor`."
-        return CommandResult({"config": str(config), "created": created}, text)
-    config_option = "" if config == DEFAULT_FILE else f" --config '{config}'"
-    by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
-    next_steps = (
-        f"Next: `collegium hub doctor{config_option}`, then {by_systemd}`collegium hub start{config_option}`"
-    )
-    return CommandResult(
-        {"config": str(config), "created": created},
-        next_steps if created else f"Nothing to create. {next_steps}",
-    )
+    else:
+        option = "" if config == DEFAULT_FILE else f" --config '{config}'"
+        by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
+        text = "" if created else "Nothing to create. "
+        text += f"Next: `collegium hub doctor{option}`, then {by_systemd}`collegium hub start{option}`"
+    return CommandResult({"config": str(config), "created": created}, text)
 
 
 @app.command()
@@ -174,11 +168,9 @@ def start(
     _config: ConfigOption = None,
 ) -> None:
     """Run the API, worker, SuperLink and proxy in the foreground, restarting any that exits."""
-    from deploy.hub.components import supervise_components
     from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
     from orchestrator.cli.server import require_hardened_settings, require_no_restore
-    from orchestrator.cli.system_users import find_service_user
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
@@ -210,7 +202,6 @@ def backup(
 ) -> CommandResult:
     """Back up the hub; it may keep running. Store the keys separately from the data."""
     from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
-    from orchestrator.cli.system_users import find_service_user
 
     settings, config = _load_hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]

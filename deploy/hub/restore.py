@@ -16,6 +16,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
 from collegium.system.privileges import acting_as
 from collegium.system.settings_file import read_values
+from collegium.verify.anchors import read_anchors
 from collegium.web.audit_context import build_local_context
 from collegium.web.errors import NotFoundError
 from contracts.audit.integrity import RESTORE, Gap
@@ -210,9 +211,8 @@ def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) 
     with closing(open_database(settings)) as database:
         with database.read() as unit:
             senders = {relayer, *unit.scalars(select(TransactionRow.sender).distinct())}
-        epoch = max(
-            chain.read_anchored_epochs(settings, sorted(senders)), key=lambda each: each.last, default=None
-        )
+        epochs = read_anchors(settings.chain_rpc_url(), settings.deployment(), sorted(senders))
+        epoch = max(epochs, key=lambda each: each.last, default=None)
         with database.write() as unit:
             unit.execute(delete(Lease))
             last, closed, gap = unit[AuditRepository].last(), unit[AuditRepository].last_epoch(), None
