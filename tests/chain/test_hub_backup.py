@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from collegium.verify.anchors import read_anchors
 from collegium.web.errors import NotAllowedError
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Admit, Dismiss
@@ -75,7 +76,7 @@ def anchor_all(hub: HubFolder, worker: Worker) -> int:
 
 
 def last_anchored(hub: HubFolder) -> int:
-    epochs = restore.chain.read_anchored_epochs(hub.settings, ())
+    epochs = read_anchors(hub.settings.chain_rpc_url(), hub.settings.deployment(), ())
     return epochs[-1].last if epochs else 0
 
 

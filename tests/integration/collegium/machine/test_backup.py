@@ -23,6 +23,7 @@ from tier_global.rounds.stages import Stage
 from tier_global.supernode.supervisor import needs_restart, single_instance_lock
 from tier_local.hospital.operations import Hospital
 from tier_local.provisioning import provision
+from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.members import edit_members, read_members
 from tier_local.site.policy.consent import open_ledger
 from tier_local.site.policy.defaults import build_default_policy, write_policy
@@ -198,3 +199,12 @@ def test_node_knows_which_changes_need_a_restart(node: Path) -> None:
         assert not needs_restart(NodeConfig.load(set_settings(file, key_file="other.key")))
         assert needs_restart(NodeConfig.load(set_settings(file, proxy_url="http://proxy:3128")))
     assert not needs_restart(NodeConfig.load(file))
+
+
+def test_node_renews_the_keys_of_its_server_and_admin(node: Path) -> None:
+    before = read_members(node / "members")
+    with provision.shared_nvflare_process():
+        run("node", "renew", "--config", node)
+    for kit in map(Kit.load, (node / "server", node / "admin")):
+        assert kit.has_matching_key()
+        assert read_members(node / "members")[kit.name] == kit.read_key_fingerprint() != before[kit.name]

@@ -76,7 +76,11 @@ def test_reference_page_is_current() -> None:
 
 
 @pytest.mark.system
-def test_systemd_accepts_the_units_and_rates_them_hardened(tmp_path: Path) -> None:
+def test_systemd_accepts_the_units_and_rates_them_hardened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A developer's interpreter may be in a home folder, which the services would then have to see.
+    monkeypatch.setattr("sys.executable", "/usr/bin/python3")
     require_program("systemd-analyze")
     values = initial_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
     files = []
