@@ -88,7 +88,7 @@ class ContractReader:
             if name not in self._addresses:
                 raise InvalidViewError(f"this deployment has no {name}")
             address = to_checksum_address(self._addresses[name])
-            entries = [entry for entry in abi.load(name).abi if entry.get("name") == function]
+            entries = [abi.load(name).entries("function")[function]]
             self._contracts[name, function] = self._web3.eth.contract(address, abi=entries)
         return self._contracts[name, function]
 

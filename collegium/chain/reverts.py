@@ -9,10 +9,9 @@ import re
 from functools import cache
 from typing import Any, get_args
 
-from eth_utils.crypto import keccak
+from eth_utils.abi import function_abi_to_4byte_selector
 
 from contracts.protocol import abi
-from contracts.protocol.codec import format_signature
 
 _EXECUTING = frozenset(("eth_call", "eth_estimateGas", "eth_sendRawTransaction"))
 _EXECUTION_REVERTED = 3
@@ -56,8 +55,7 @@ def lookup_error_name(selector: str) -> str:
 def _error_names() -> dict[str, str]:
     """Return the names of all the contracts' custom errors by selector."""
     return {
-        "0x" + keccak(text=format_signature(entry))[:4].hex(): entry["name"]
+        "0x" + function_abi_to_4byte_selector(entry).hex(): entry["name"]
         for name in get_args(abi.ContractName)
-        for entry in abi.load(name).abi
-        if entry["type"] == "error"
+        for entry in abi.load(name).entries("error").values()
     }

@@ -96,6 +96,10 @@ class ContractArtifact(_Code):
     abi: tuple[dict[str, Any], ...]
     runtime: RuntimeCode
 
+    def entries(self, kind: Literal["function", "event", "error"]) -> dict[str, Any]:
+        """Return the ABI's entries of one kind, by name."""
+        return {entry["name"]: entry for entry in self.abi if entry["type"] == kind}
+
 
 @cache
 def load(name: ContractName) -> ContractArtifact:

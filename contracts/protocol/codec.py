@@ -22,19 +22,6 @@ DECODING_ERRORS = (DecodingError, OverflowError, ValueError, TypeError)
 _checksummed = lru_cache(maxsize=4096)(to_checksum_address)
 
 
-def abi_type(parameter: Mapping[str, Any]) -> str:
-    """Return the canonical type of a JSON ABI parameter, with structs expanded to tuples."""
-    kind: str = parameter["type"]
-    if not kind.startswith("tuple"):
-        return kind
-    return f"({','.join(abi_type(part) for part in parameter['components'])}){kind.removeprefix('tuple')}"
-
-
-def format_signature(entry: Mapping[str, Any]) -> str:
-    """Return the signature of a JSON ABI function, error or event, such as ``pause(uint64)``."""
-    return f"{entry['name']}({','.join(abi_type(each) for each in entry['inputs'])})"
-
-
 def abi_encode(types: Sequence[str], values: Sequence[object]) -> bytes:
     """Encode values like Solidity's ``abi.encode``. Strings are read as hex; ``string`` is unsupported."""
     return encode(types, to_abi_value(values))

@@ -7,15 +7,14 @@ in Unix seconds and scores in micronats. Events of inherited OpenZeppelin contra
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
-from typing import get_args
+from typing import Any, get_args
 
 from eth_abi.abi import decode
-from eth_utils.crypto import keccak
+from eth_utils.abi import collapse_if_tuple, event_abi_to_log_topic
 
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
-from contracts.protocol.codec import DECODING_ERRORS, abi_type, format_signature, from_abi_value
+from contracts.protocol.codec import DECODING_ERRORS, from_abi_value
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
@@ -462,12 +461,11 @@ class EventDecoder:
     """Decodes the logs of one deployment's contracts."""
 
     def __init__(self, deployment: Deployment) -> None:
-        self._layouts = {
-            (address.lower(), topic): layout
-            for contract, address in deployment.addresses.items()
-            if contract in EVENTS
-            for topic, layout in _load_layouts(contract).items()
-        }
+        self._events: dict[tuple[str, bytes], tuple[type[Event], Any]] = {}
+        for contract, address in deployment.addresses.items():
+            for kind in EVENTS.get(contract, ()):
+                entry = abi.load(contract).entries("event")[kind.__name__]
+                self._events[address.lower(), event_abi_to_log_topic(entry)] = kind, entry
 
     @property
     def state_changing_topics(self) -> list[str]:
@@ -476,9 +474,7 @@ class EventDecoder:
         Only ``RelaySkipped`` is left out, which anyone can emit without limit.
         """
         return [
-            "0x" + topic.hex()
-            for (_, topic), layout in self._layouts.items()
-            if layout.event is not RelaySkipped
+            "0x" + topic.hex() for (_, topic), (kind, _) in self._events.items() if kind is not RelaySkipped
         ]
 
     def decode(self, address: str, topics: Sequence[bytes], data: bytes) -> Event | None:
@@ -486,7 +482,7 @@ class EventDecoder:
 
         Args:
             address: The contract that emitted the log.
-            topics: The log's topics.
+            topics: The log's topics, of 32 bytes each.
             data: The log's data.
 
         Returns:
@@ -495,47 +491,17 @@ class EventDecoder:
         Raises:
             InvalidLogError: The log is malformed.
         """
-        if not topics:
+        if not topics or (known := self._events.get((address.lower(), bytes(topics[0])))) is None:
             return None
-        layout = self._layouts.get((address.lower(), bytes(topics[0])))
-        return None if layout is None else layout.decode(topics[1:], data)
-
-
-@dataclass(frozen=True)
-class _EventLayout:
-    """An event's dataclass, and the (ABI type, is indexed) pair of each of its parameters."""
-
-    event: type[Event]
-    parameters: tuple[tuple[str, bool], ...]
-
-    def decode(self, topics: Sequence[bytes], data: bytes) -> Event:
-        indexed = [kind for kind, is_indexed in self.parameters if is_indexed]
-        plain = [kind for kind, is_indexed in self.parameters if not is_indexed]
-        if len(topics) != len(indexed):
-            raise InvalidLogError(f"{self.event.__name__} has {len(indexed)} topics, the log {len(topics)}")
+        kind, entry = known
+        indexed = [collapse_if_tuple(each) for each in entry["inputs"] if each["indexed"]]
+        plain = [collapse_if_tuple(each) for each in entry["inputs"] if not each["indexed"]]
+        if len(topics) - 1 != len(indexed):
+            raise InvalidLogError(f"{kind.__name__} has {len(indexed)} topics, the log {len(topics) - 1}")
         try:
-            topic_values = (
-                decode([kind], bytes(topic))[0] for kind, topic in zip(indexed, topics, strict=True)
-            )
-            data_values = iter(decode(plain, bytes(data)))
-            values = tuple(
-                next(topic_values if is_indexed else data_values) for _, is_indexed in self.parameters
-            )
-            event: Event = from_abi_value(self.event, values)
+            in_topics, in_data = iter(decode(indexed, b"".join(topics[1:]))), iter(decode(plain, bytes(data)))
+            values = tuple(next(in_topics if each["indexed"] else in_data) for each in entry["inputs"])
+            event: Event = from_abi_value(kind, values)
         except DECODING_ERRORS as error:
-            raise InvalidLogError(
-                f"malformed {self.event.__name__} log: {sanitize_excerpt(str(error))}"
-            ) from error
+            raise InvalidLogError(f"malformed {kind.__name__} log: {sanitize_excerpt(str(error))}") from error
         return event
-
-
-@cache
-def _load_layouts(contract: abi.ContractName) -> Mapping[bytes, _EventLayout]:
-    """Return the layouts of a contract's events, keyed by first topic."""
-    entries = {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == "event"}
-    layouts: dict[bytes, _EventLayout] = {}
-    for event in EVENTS[contract]:
-        entry = entries[event.__name__]
-        parameters = tuple((abi_type(each), each["indexed"]) for each in entry["inputs"])
-        layouts[keccak(text=format_signature(entry))] = _EventLayout(event, parameters)
-    return layouts

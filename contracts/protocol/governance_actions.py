@@ -10,13 +10,13 @@ from abc import abstractmethod
 from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 
 from eth_abi.abi import decode
-from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from contracts.digests import Digest, format_digest
 from contracts.errors import ProtocolError
+from contracts.protocol import views
 from contracts.protocol.abi import ContractName
-from contracts.protocol.codec import DECODING_ERRORS, abi_encode, field_types, from_abi_value
+from contracts.protocol.codec import DECODING_ERRORS, field_types, from_abi_value
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import Address, Domain, RoundNumber, TaskNumber, UnixSeconds
 from contracts.protocol.signatures import (
@@ -62,19 +62,14 @@ class _Call(_Frozen):
         """Describe the call in sentences. The first one works as a summary."""
 
     @classmethod
-    def abi_types(cls) -> list[str]:
-        """Return the ABI types of the function's parameters."""
-        return [parameter.split()[0] for parameter in cls.PARAMETERS.split(",")]
-
-    @classmethod
-    def selector(cls) -> bytes:
-        """Return the function's 4-byte selector."""
-        return keccak(text=f"{cls.__name__[0].lower()}{cls.__name__[1:]}({','.join(cls.abi_types())})")[:4]
+    def function(cls) -> str:
+        """Return the name of the Solidity function."""
+        return cls.__name__[0].lower() + cls.__name__[1:]
 
     @property
     def calldata(self) -> bytes:
         """The calldata that the council contract sends to the target."""
-        return self.selector() + abi_encode(self.abi_types(), self._arguments())
+        return views.calldata(self.CONTRACT, self.function(), *self._arguments())
 
     def signed_values(self) -> list[object]:
         """Return the value of each entry of ``PARAMETERS``."""
@@ -143,11 +138,6 @@ class CreateTask(_Call):
 
     kind: Literal["create_task"] = "create_task"
     terms: Terms
-
-    @classmethod
-    def abi_types(cls) -> list[str]:
-        """Return the ABI types of the Solidity function's parameters: one tuple, the ``Terms`` struct."""
-        return [f"({','.join(super().abi_types())})"]
 
     def signed_values(self) -> list[object]:
         """Return the values that council members sign: the task's terms, flattened for wallets to show."""
@@ -284,12 +274,15 @@ def decode_call(calldata: bytes) -> GovernanceCall:
     Raises:
         InvalidGovernanceActionError: The selector is unknown, or the arguments are malformed.
     """
-    kind = next((each for each in CALL_TYPES if each.selector() == calldata[:4]), None)
-    if kind is None:
+    for kind in CALL_TYPES:
+        selector, types, _ = views.load_function(kind.CONTRACT, kind.function())
+        if selector == calldata[:4]:
+            break
+    else:
         raise InvalidGovernanceActionError(f"no governance action calls the function 0x{calldata[:4].hex()}")
     fields = [field for field in field_types(kind).items() if field[0] != "kind"]
     try:
-        parts = zip(fields, decode(kind.abi_types(), calldata[4:]), strict=True)
+        parts = zip(fields, decode(types, calldata[4:]), strict=True)
         call = kind.model_validate(
             {name: from_abi_value(field_type, part) for (name, field_type), part in parts}
         )
@@ -470,7 +463,6 @@ class GovernanceActionFile(_Frozen):
     def calldata(self) -> bytes:
         """Calldata for ``Council.execute`` with all signatures. One invalid signature makes it revert."""
         action, signers = self.action, sorted(self.signatures, key=str.lower)
-        types = ["address", "bytes", "bytes32", "uint64", "address[]", "bytes[]"]
         signatures = [self.signatures[signer] for signer in signers]
         values = [action.target, action.call.calldata, action.salt, action.expiry_unix_s, signers, signatures]
-        return keccak(text=f"execute({','.join(types)})")[:4] + abi_encode(types, values)
+        return views.calldata("Council", "execute", *values)

@@ -3,18 +3,17 @@
 Each dataclass mirrors the Solidity struct of the same name, in field order. Unset digests and times are zero.
 """
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
 from typing import TypeVar
 
 from eth_abi.abi import decode
-from eth_utils.crypto import keccak
+from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types, get_abi_output_types
 
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
-from contracts.protocol.codec import DECODING_ERRORS, abi_encode, abi_type, format_signature, from_abi_value
+from contracts.protocol.codec import DECODING_ERRORS, abi_encode, from_abi_value
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Result, Standing
 from contracts.protocol.terms import Terms
@@ -167,7 +166,7 @@ def calldata(contract: abi.ContractName, function: str, *arguments: object) -> b
         function: The Solidity function's name.
         *arguments: The function's arguments. Pass a message or ``Terms`` for a struct.
     """
-    selector, inputs, _ = _functions(contract)[function]
+    selector, inputs, _ = load_function(contract, function)
     return selector + abi_encode(inputs, arguments)
 
 
@@ -186,7 +185,7 @@ def decode_result(kind: type[_T], contract: abi.ContractName, function: str, dat
     what = f"the return data of {contract}.{function}"
     if len(data) > MAX_VIEW_RESULT_BYTES:
         raise InvalidViewError(f"{what} has more than {MAX_VIEW_RESULT_BYTES} bytes")
-    _, _, outputs = _functions(contract)[function]
+    _, _, outputs = load_function(contract, function)
     try:
         values = decode(outputs, data)
         result: _T = from_abi_value(kind, values[0] if len(outputs) == 1 else values)
@@ -196,14 +195,7 @@ def decode_result(kind: type[_T], contract: abi.ContractName, function: str, dat
 
 
 @cache
-def _functions(contract: abi.ContractName) -> Mapping[str, tuple[bytes, list[str], list[str]]]:
-    """Return each function's selector, input types and output types, by name."""
-    return {
-        entry["name"]: (
-            keccak(text=format_signature(entry))[:4],
-            [abi_type(each) for each in entry["inputs"]],
-            [abi_type(each) for each in entry["outputs"]],
-        )
-        for entry in abi.load(contract).abi
-        if entry["type"] == "function"
-    }
+def load_function(contract: abi.ContractName, function: str) -> tuple[bytes, list[str], list[str]]:
+    """Return a contract function's selector, input types and output types."""
+    entry = abi.load(contract).entries("function")[function]
+    return function_abi_to_4byte_selector(entry), get_abi_input_types(entry), get_abi_output_types(entry)

@@ -12,6 +12,7 @@ from typing import Any
 import httpx
 import numpy as np
 from eth_abi.abi import encode
+from eth_utils.abi import collapse_if_tuple
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 from web3.types import Nonce
@@ -22,7 +23,6 @@ from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol import abi
 from contracts.protocol.abi import CONTRACT_VERSION
-from contracts.protocol.codec import abi_type
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
     Admit,
@@ -452,7 +452,7 @@ class ChainDriver:
         data = bytes.fromhex(artifact.bytecode[2:])
         constructor = next((entry for entry in artifact.abi if entry["type"] == "constructor"), None)
         if constructor is not None:
-            data += encode([abi_type(each) for each in constructor["inputs"]], arguments)
+            data += encode([collapse_if_tuple(each) for each in constructor["inputs"]], arguments)
         receipt = self.transact(RELAYER, None, data)
         return str(to_checksum_address(receipt["contractAddress"]))
 

@@ -6,11 +6,12 @@ from functools import cache
 from typing import get_args
 
 import pytest
+from eth_utils.abi import collapse_if_tuple, function_abi_to_4byte_selector
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
 from contracts.protocol.abi import CONTRACT_VERSION
-from contracts.protocol.codec import abi_encode, abi_type, format_signature
+from contracts.protocol.codec import abi_encode
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event, EventDecoder
 from contracts.protocol.views import calldata
@@ -99,7 +100,7 @@ class EvmChain:
         artifact = abi.load(name).link(libraries)
         inputs = next((entry["inputs"] for entry in artifact.abi if entry["type"] == "constructor"), [])
         data = bytes.fromhex(artifact.bytecode[2:]) + abi_encode(
-            [abi_type(each) for each in inputs], arguments
+            [collapse_if_tuple(each) for each in inputs], arguments
         )
         self._deployed += 1
         return str(self._evm.deploy(_DEPLOYER, data))
@@ -109,7 +110,7 @@ class EvmChain:
 def error_selectors() -> dict[str, str]:
     """Return the selectors of all contract errors, by error name."""
     return {
-        entry["name"]: "0x" + keccak(text=format_signature(entry))[:4].hex()
+        entry["name"]: "0x" + function_abi_to_4byte_selector(entry).hex()
         for name in get_args(abi.ContractName)
         for entry in abi.load(name).abi
         if entry["type"] == "error"

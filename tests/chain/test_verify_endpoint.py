@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from eth_abi.abi import decode, encode
+from eth_utils.abi import collapse_if_tuple
 from eth_utils.crypto import keccak
 
 from collegium.chain.client import EndpointPool, Rpc
@@ -18,7 +19,6 @@ from collegium.verify.artifact_source import FolderSource
 from collegium.verify.errors import NO_VERDICT_ERRORS, UnknownTaskError
 from collegium.verify.verdict import Suspect
 from contracts.protocol import abi
-from contracts.protocol.codec import abi_type
 from contracts.protocol.deployment import Deployment
 from tests.chain.driver import FUNDER, ChainDriver
 from tests.chain.history import ChainHistory
@@ -211,8 +211,8 @@ def test_wrong_contract_reference_is_reported(history: ChainHistory, getter: str
 def log_changed(event: str, contract: abi.ContractName, change: Callable[[list[Any]], Any]) -> Any:
     """Return an ``Alter`` function that changes the data of an event's first log."""
     entry = next(e for e in abi.load(contract).abi if e["type"] == "event" and e["name"] == event)
-    signature = f"{event}({','.join(abi_type(each) for each in entry['inputs'])})"
-    types = [abi_type(each) for each in entry["inputs"] if not each["indexed"]]
+    signature = f"{event}({','.join(collapse_if_tuple(each) for each in entry['inputs'])})"
+    types = [collapse_if_tuple(each) for each in entry["inputs"] if not each["indexed"]]
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs":
@@ -318,7 +318,7 @@ def test_hostile_responses_give_no_verdict_or_a_wrong_fact(history: ChainHistory
 @pytest.mark.parametrize("function", ["taskOf", "roundOf", "nodeOf", "members", "totalOwed"])
 def test_hostile_views_give_no_verdict_or_a_wrong_fact(history: ChainHistory, function: str) -> None:
     entries = [e for name in CONTRACTS for e in abi.load(name).abi if e.get("name") == function]
-    signature = f"{function}({','.join(abi_type(each) for each in entries[0]['inputs'])})"
+    signature = f"{function}({','.join(collapse_if_tuple(each) for each in entries[0]['inputs'])})"
     prefix = "0x" + keccak(text=signature)[:4].hex()
     for change in (
         lambda data: "0x",

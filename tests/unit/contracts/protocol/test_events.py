@@ -4,10 +4,10 @@ from typing import Any, get_args
 
 import pytest
 from eth_abi.abi import encode
+from eth_utils.abi import collapse_if_tuple
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
-from contracts.protocol.codec import abi_type
 from contracts.protocol.events import EVENTS, Drawn, Event, EventDecoder, InvalidLogError, PhaseChanged
 from contracts.protocol.phase import Phase
 from tests.support.protocol_examples import DEPLOYMENT
@@ -20,10 +20,10 @@ def test_no_event_is_missing_from_the_union() -> None:
 def make_log(contract: abi.ContractName, name: str, values: dict[str, Any]) -> tuple[list[bytes], bytes]:
     """Return a log as the contract would emit it."""
     inputs = next(entry["inputs"] for entry in abi.load(contract).abi if entry.get("name") == name)
-    signature = f"{name}({','.join(abi_type(each) for each in inputs)})"
+    signature = f"{name}({','.join(collapse_if_tuple(each) for each in inputs)})"
     topics = [encode([each["type"]], [values[each["name"]]]) for each in inputs if each["indexed"]]
     plain = [each for each in inputs if not each["indexed"]]
-    data = encode([abi_type(each) for each in plain], [values[each["name"]] for each in plain])
+    data = encode([collapse_if_tuple(each) for each in plain], [values[each["name"]] for each in plain])
     return [keccak(text=signature), *topics], data
 
 
