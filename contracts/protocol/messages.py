@@ -105,6 +105,8 @@ def _hash_domain(domain: Domain) -> bytes:
 class _Message(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
+    node: Address
+
     @classmethod
     def parse(cls, fields: object) -> Self:
         """Validate a message from a JSON-like object.
@@ -123,8 +125,6 @@ class SignedMessage(_Message):
 
     STRUCT: ClassVar[str]
     """The Solidity struct's members as in its EIP-712 type, in the order of the model's fields."""
-
-    node: Address
 
     def digest(self, domain: Domain) -> bytes:
         """Return the EIP-712 digest to sign."""
@@ -208,24 +208,25 @@ class OwnerChange(SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class Proposal(SignedMessage):
+class _InRound(_Message):
+    """The fields that follow ``node`` in every message of a round."""
+
+    task: TaskNumber
+    round: RoundNumber
+    context: Context
+
+
+class Proposal(_InRound, SignedMessage):
     """A proposer's hash commitment (seal) to its adapter, which keeps others from copying it."""
 
     STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 seal"
 
-    task: TaskNumber
-    round: RoundNumber
-    context: Context
     seal: Digest
 
 
-class Opening(_Message):
+class Opening(_InRound):
     """Discloses the digests behind a seal. Unsigned, because the seal authenticates it."""
 
-    node: Address
-    task: TaskNumber
-    round: RoundNumber
-    context: Context
     adapter_digest: Digest
     report_digest: Digest
 
@@ -243,28 +244,20 @@ class Opening(_Message):
         Args:
             parent_digest: The adapter that the round started from, which the hash includes.
         """
-        seal = self.seal(parent_digest)
-        return Proposal(node=self.node, task=self.task, round=self.round, context=self.context, seal=seal)
+        return Proposal(**self.model_dump(include=set(_InRound.model_fields)), seal=self.seal(parent_digest))
 
 
-class Commit(SignedMessage):
+class Commit(_InRound, SignedMessage):
     """A voter's hash commitment to scores that it reveals later."""
 
     STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 commitment"
 
-    task: TaskNumber
-    round: RoundNumber
-    context: Context
     commitment: Digest
 
 
-class Reveal(_Message):
+class Reveal(_InRound):
     """Discloses a voter's scores, one per opened proposal. Unsigned: the commitment authenticates it."""
 
-    node: Address
-    task: TaskNumber
-    round: RoundNumber
-    context: Context
     scores_micronats: Annotated[tuple[Score, ...], Field(max_length=MAX_PROPOSERS)]
     salt: Digest
 
@@ -283,23 +276,14 @@ class Reveal(_Message):
 
     def commit(self) -> Commit:
         """Build the unsigned message that a voter sends first, with only the salted hash of these scores."""
-        return Commit(
-            node=self.node,
-            task=self.task,
-            round=self.round,
-            context=self.context,
-            commitment=self.commitment,
-        )
+        return Commit(**self.model_dump(include=set(_InRound.model_fields)), commitment=self.commitment)
 
 
-class Attestation(SignedMessage):
+class Attestation(_InRound, SignedMessage):
     """A voter's statement of the aggregate's digest, and of loss(parent) − loss(aggregate) on its data."""
 
     STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 aggregateDigest,int32 score"
 
-    task: TaskNumber
-    round: RoundNumber
-    context: Context
     aggregate_digest: Digest
     score_micronats: Annotated[int, Field(ge=-SCORE_LIMIT_MICRONATS, le=SCORE_LIMIT_MICRONATS)]
 
