@@ -158,9 +158,6 @@ class TransactionSender:
             raise estimate
         return estimate
 
-    def _sign(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
-        return self._sign_fields(*self._build_fields(data, gas, nonce))
-
     def _build_fields(self, data: CallData, gas: int, nonce: int) -> tuple[dict[str, Any], Fees]:
         prices, limit = fetch_gas_prices(self._rpc), self._max_fee_wei
         base_fee_wei = prices.base_fee_wei or 0

@@ -9,19 +9,12 @@ from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
 from collegium.chain.key_file import read_key
 from collegium.chain.reverts import lookup_error_name
 from collegium.chain.sender import TransactionSender
-from collegium.chain.transactions import CallData, SignedTransaction
+from collegium.chain.transactions import CallData
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import RelaySkipped
 from orchestrator.chain.calls import encode_call, encode_deployment_call
-from orchestrator.chain.ports import (
-    Call,
-    ContractRevertError,
-    OutboxRules,
-    Receipt,
-    RoundMessageCall,
-    SignedBatch,
-)
+from orchestrator.chain.ports import Call, ContractRevertError, OutboxRules, Receipt, SignedBatch
 
 _MAX_BATCH_BYTES = 120 * 1024
 """Clients do not propagate transactions above 128 KiB. One would block its nonce and all later ones forever.
@@ -60,16 +53,7 @@ class RpcTransactionLane(TransactionSender):
         self._max_batch_gas = rules.max_batch_gas
         self._decoder = LogDecoder(deployment.addresses)
 
-    def sign(self, call: Call, nonce: int) -> SignedTransaction:
-        """Estimate gas and fees for a contract call, and return it as a signed, unsent transaction.
-
-        Raises:
-            ContractRevertError: The call would revert, or its arguments do not fit the function's types.
-        """
-        data = encode_call(self._deployment, call)
-        return self._sign(data, self._estimate(data), nonce)
-
-    def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
+    def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
         """Estimate, price and sign one transaction with as many of the calls as fit the gas and size limits.
 
         Each call is simulated alone to find those that revert. Every estimate includes a transaction's base
@@ -105,7 +89,7 @@ class RpcTransactionLane(TransactionSender):
                 self._deployment, "Rounds", "relay", [messages[index].data for index in taken]
             )
         gas += min(len(taken) - 1, _WALLETS) * _WALLET_GAS
-        return SignedBatch(self._sign(data, gas, nonce), tuple(taken), refused)
+        return SignedBatch(self._sign_fields(*self._build_fields(data, gas, nonce)), tuple(taken), refused)
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
         """Return a transaction's receipt, or None if it is not mined yet."""

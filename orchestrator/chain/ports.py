@@ -283,18 +283,12 @@ class TransactionLane(Protocol):
     def nonce_at(self, block_number: int) -> int:
         """Return the account's next nonce as of the end of a block."""
 
-    def sign(self, call: Call, nonce: int) -> SignedTransaction:
-        """Estimate, price and sign a call.
-
-        Raises:
-            ContractRevertError: The call would revert.
-        """
-
-    def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
+    def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
         """Bundle as many of the contract calls as fit into one transaction, set gas and fees, and sign it.
 
         A call that would revert now is left out with its reason. One that reverts when mined is skipped, and
-        the receipt reports it. At least one call is included or reported as reverting.
+        the receipt reports it. At least one call is included or reported as reverting. Only the messages of
+        rounds can share a transaction; pass any other call alone.
         """
 
     def estimate_fees(self) -> FeeEstimate:

@@ -23,6 +23,7 @@ from orchestrator.chain.ports import (
 )
 from tests.chain.anvil import Anvil
 from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, World
+from tests.support.lanes import sign_call
 
 
 @pytest.fixture(scope="module")
@@ -55,14 +56,14 @@ def test_a_refused_call_names_the_custom_error(world: World) -> None:
         (RelayCommit(commit, "0x" + "11" * 65), "WrongPhase"),
     ):
         with pytest.raises(ContractRevertError) as refusal:
-            lane.sign(call, lane.next_nonce())
+            sign_call(lane, call, lane.next_nonce())
         assert refusal.value.reason == reason
 
 
 def test_out_of_range_arguments_are_a_permanent_error(world: World) -> None:
     for call in (Advance(1 << 64), RequestRound(-1)):
         with pytest.raises(ContractRevertError, match="do not fit"):
-            world.lane.sign(call, 0)
+            sign_call(world.lane, call, 0)
 
 
 @pytest.mark.parametrize(
@@ -80,7 +81,7 @@ def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[]
     before = world.tasks.functions.taskCount().call()
     call = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS)))
     nonce = lane.next_nonce()
-    transaction = lane.sign(call, nonce)
+    transaction = sign_call(lane, call, nonce)
     lane.broadcast(transaction)
     lane.broadcast(transaction)
     assert lane.receipt(transaction.hash) is None
@@ -98,8 +99,8 @@ def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[]
 def test_nonce_used_by_another_transaction_raises(world: World) -> None:
     lane = world.lane
     nonce = lane.next_nonce()
-    late = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
-    first = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    late = sign_call(lane, ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    first = sign_call(lane, ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     assert late.hash != first.hash
     lane.broadcast(first)
     assert world.receipt(first).succeeded
@@ -110,7 +111,7 @@ def test_nonce_used_by_another_transaction_raises(world: World) -> None:
 def test_reverted_transaction_has_a_failed_receipt(world: World, paused_mining: Callable[[], None]) -> None:
     call, nonce = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), world.lane.next_nonce()
     # Both pass gas estimation; the second reverts because the action is already executed.
-    both = [world.lane.sign(call, nonce + n) for n in range(2)]
+    both = [sign_call(world.lane, call, nonce + n) for n in range(2)]
     for transaction in both:
         world.lane.broadcast(transaction)
     paused_mining()

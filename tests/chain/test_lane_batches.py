@@ -25,6 +25,7 @@ from orchestrator.chain.ports import (
 )
 from tests.chain.anvil import Anvil
 from tests.chain.world import DEFAULT_TERMS, Script, World
+from tests.support.lanes import sign_call
 
 
 @pytest.fixture(scope="module")
@@ -106,7 +107,7 @@ def test_underpriced_transaction_is_replaced(world: World, paused_mining: Callab
     lane, anvil = world.lane, world.anvil
     before = world.tasks.functions.taskCount().call()
     nonce = lane.next_nonce()
-    first = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    first = sign_call(lane, ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     lane.broadcast(first)
     anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.max_wei))
     paused_mining()
@@ -143,8 +144,8 @@ def test_fees_never_exceed_the_limit(world: World, tmp_path: Path) -> None:
         )
 
     with pytest.raises(ChainError, match="above the limit"):
-        lane_up_to(base_fee_wei - 1).sign(Advance(task), 0)
-    assert lane_up_to(base_fee_wei + 5).sign(Advance(task), 0).fees.max_wei == base_fee_wei + 5
+        sign_call(lane_up_to(base_fee_wei - 1), Advance(task), 0)
+    assert sign_call(lane_up_to(base_fee_wei + 5), Advance(task), 0).fees.max_wei == base_fee_wei + 5
 
 
 def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

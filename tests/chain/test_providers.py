@@ -25,6 +25,7 @@ from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import KEY, MANY_QUIRKS, InjectedRpcError, Quirks, running_provider
 from tests.chain.world import DEFAULT_TERMS, World
+from tests.support.lanes import sign_call
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
@@ -91,7 +92,9 @@ def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp
     key.write_text(RICH_KEYS[1])
     with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, quirks) as provider:
         lane = RpcTransactionLane(provider.url, played.deployment, key)
-        first = lane.sign(ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
+        first = sign_call(
+            lane, ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce()
+        )
         assert lane.sign_replacement(first, first.fees) == first
         played.anvil.rpc("evm_setAutomine", False)
         lane.broadcast(first)

@@ -53,6 +53,7 @@ from orchestrator.chain.ports import (
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.governance.council.payer import Payer
 from tests.chain.anvil import RICH_KEYS, Anvil
+from tests.support.lanes import sign_call
 from tests.support.task_specs import task_spec
 
 TOKEN = 10**18
@@ -254,7 +255,7 @@ class World:
     def broadcast(self, call: Call) -> SignedTransaction:
         """Sign a call and broadcast it."""
         lane = self.lane
-        transaction = lane.sign(call, lane.next_nonce())
+        transaction = sign_call(lane, call, lane.next_nonce())
         lane.broadcast(transaction)
         return transaction
 

@@ -24,7 +24,6 @@ from orchestrator.chain.ports import (
     Block,
     Call,
     ChainError,
-    ContractRevertError,
     IndexedEvent,
     Receipt,
     SignedBatch,
@@ -303,12 +302,6 @@ class LaneDouble:
     def has_transaction(self, transaction_hash: str) -> bool:
         waits = any(each.hash == transaction_hash for each in list(self.chain._pool.values()))
         return waits or self.receipt(transaction_hash) is not None
-
-    def sign(self, call: Call, nonce: int) -> SignedTransaction:
-        batch = self.sign_batch([call], nonce)
-        if batch.transaction is None:
-            raise ContractRevertError(batch.refused[0])
-        return batch.transaction
 
     def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
         refused = self.chain._refusals(self.chain._pending(), self.sender, calls)

@@ -9,7 +9,7 @@ from contracts.protocol.governance_actions import CreateTask
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import OutboxProcessor, enqueue
-from orchestrator.chain.ports import Call, ExecuteAction, OutboxRules, Receipt, RoundMessageCall, SignedBatch
+from orchestrator.chain.ports import Call, ExecuteAction, OutboxRules, Receipt, SignedBatch
 from orchestrator.database import Database, SqlDatabase, UnitOfWork
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble
@@ -66,15 +66,9 @@ class KillableLane:
     def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         return self.lane.sign_replacement(transaction, fees)
 
-    def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
+    def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
         self.kill_switch.step()
         signed = self.lane.sign_batch(calls, nonce)
-        self.kill_switch.step()
-        return signed
-
-    def sign(self, call: Call, nonce: int) -> SignedTransaction:
-        self.kill_switch.step()
-        signed = self.lane.sign(call, nonce)
         self.kill_switch.step()
         return signed
 

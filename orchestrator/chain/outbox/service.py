@@ -1,11 +1,10 @@
 """Queues intents and puts each on chain exactly once: sign, store, broadcast, confirm."""
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
-from typing import cast
 
 from structlog.contextvars import bound_contextvars
 
@@ -32,7 +31,6 @@ from orchestrator.chain.ports import (
     Call,
     ChainError,
     ChainReader,
-    ContractRevertError,
     OutboxRules,
     Receipt,
     RoundMessageCall,
@@ -80,10 +78,6 @@ def enqueue(
     if known.call == call:
         return known
     raise ConflictError("a different request of the same kind was already submitted")
-
-
-class _DeferredError(Exception):
-    """An intent must wait until transactions removed by a reorganisation are mined again."""
 
 
 @dataclass(frozen=True)
@@ -157,8 +151,6 @@ class OutboxProcessor:
                 except ConflictError as error:
                     # Another worker changed the intent first; the next pass sees its new state.
                     logger.info("outbox step skipped after a concurrent change: %s", error)
-                except _DeferredError as error:
-                    logger.info("outbox step deferred until the reorganisation is resolved: %s", error)
         return moved
 
     # Transactions in flight
@@ -332,26 +324,18 @@ class OutboxProcessor:
     def _start(self, intents: Sequence[Intent]) -> bool:
         """Sign, store and broadcast a group of intents, batching as many per transaction as fit."""
         while intents:
-            batch = self._sign(intents)
+            calls = [intent.call for intent in intents[:_MAX_BATCH_SIZE]]
+            batch = self.lane.sign_batch(calls, self._next_nonce())
+            if batch.refused and intents[0].is_one_shot and self._is_reorganising():
+                # Something that it depends on, such as its task, may have been reorganised away and not be
+                # back yet.
+                logger.info("%s is deferred during a reorganisation: %s", intents[0].key, batch.refused[0])
+                return False
             if (slot := self._store(batch, intents)) is not None:
                 self._send(slot)
             done = {*batch.taken, *batch.refused}
             intents = [intent for index, intent in enumerate(intents) if index not in done]
         return True
-
-    def _sign(self, intents: Sequence[Intent]) -> SignedBatch:
-        if len(intents) > 1:
-            calls = [cast(RoundMessageCall, intent.call) for intent in intents[:_MAX_BATCH_SIZE]]
-            return self.lane.sign_batch(calls, self._next_nonce())
-        (intent,) = intents
-        try:
-            return SignedBatch(self.lane.sign(intent.call, self._next_nonce()), (0,), {})
-        except ContractRevertError as error:
-            if intent.is_one_shot and self._is_reorganising():
-                # Something that it depends on, such as its task, may have been reorganised away and not be
-                # back yet.
-                raise _DeferredError(f"{intent.key} would revert now: {error.reason}") from error
-            return SignedBatch(None, (), {0: error.reason})
 
     def _is_reorganising(self) -> bool:
         """Return whether intents await reinclusion, or the last indexed block has left the chain."""
@@ -481,8 +465,7 @@ def _split_evenly(total: int, parts: int) -> list[int]:
     return [share + rest, *[share] * (parts - 1)]
 
 
-@contextmanager
-def log_context(*intents: Intent) -> Iterator[None]:
+def log_context(*intents: Intent) -> AbstractContextManager[None]:
     """Add these outbox entries' IDs and correlation IDs to everything logged in the `with` block."""
     facts: dict[str, object] = {}
     if len(intents) == 1:
@@ -491,8 +474,7 @@ def log_context(*intents: Intent) -> Iterator[None]:
     elif intents:
         facts = {"intents": [each.id for each in intents]}
         facts["correlation_ids"] = [each.correlation_id for each in intents]
-    with bound_contextvars(**facts):
-        yield
+    return bound_contextvars(**facts)
 
 
 def describe_intents(intents: Sequence[Intent]) -> str:

@@ -54,6 +54,7 @@ from orchestrator.chain.ports import (
 from orchestrator.chain.reader import RpcChainReader
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.world import write_key
+from tests.support.lanes import sign_call
 from tests.support.orchestrator_chain_double import MEMBERS, ChainDouble, LaneDouble
 from tests.support.orchestrator_rig import COUNCIL_KEYS, DEPLOYMENT, NETWORKS, THRESHOLD, task_terms
 
@@ -85,7 +86,7 @@ class Chain:
     def send(self, *calls: Call) -> None:
         """Make calls, each in a block of its own."""
         for call in calls:
-            self.lane.broadcast(self.lane.sign(call, self.lane.next_nonce()))
+            self.lane.broadcast(sign_call(self.lane, call, self.lane.next_nonce()))
             self.mine()
 
     def effects(self) -> list[IndexedEvent]:
@@ -141,7 +142,7 @@ def admission(index: int) -> Admit:
 def test_transaction_lifecycle_from_signing_to_event(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    signed = lane.sign(chain.signed_execution(admission(0)), nonce)
+    signed = sign_call(lane, chain.signed_execution(admission(0)), nonce)
     assert signed.nonce == nonce
     assert lane.receipt(signed.hash) is None
     lane.broadcast(signed)
@@ -165,7 +166,7 @@ def test_transaction_lifecycle_from_signing_to_event(chain: Chain) -> None:
 
 def test_broadcasting_twice_is_one_transaction(chain: Chain) -> None:
     lane = chain.lane
-    signed = lane.sign(chain.signed_execution(admission(0)), lane.next_nonce())
+    signed = sign_call(lane, chain.signed_execution(admission(0)), lane.next_nonce())
     lane.broadcast(signed)
     lane.broadcast(signed)
     chain.mine()
@@ -177,10 +178,10 @@ def test_broadcasting_twice_is_one_transaction(chain: Chain) -> None:
 def test_signing_accounts_for_pending_transactions(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    lane.broadcast(lane.sign(chain.signed_execution(admission(0)), nonce))
+    lane.broadcast(sign_call(lane, chain.signed_execution(admission(0)), nonce))
     with pytest.raises(ContractRevertError, match="NodeKnown"):
-        lane.sign(chain.signed_execution(admission(0)), nonce + 1)
-    lane.broadcast(lane.sign(chain.signed_execution(CreateTask(terms=TERMS)), nonce + 1))
+        sign_call(lane, chain.signed_execution(admission(0)), nonce + 1)
+    lane.broadcast(sign_call(lane, chain.signed_execution(CreateTask(terms=TERMS)), nonce + 1))
     chain.mine()
     events = [each.event for each in chain.effects()]
     assert events == [
@@ -206,7 +207,7 @@ def test_refusals_carry_the_reason(chain: Chain) -> None:
         (Withdraw(1, node), "NothingToWithdraw"),
     ):
         with pytest.raises(ContractRevertError) as refused:
-            chain.lane.sign(call, chain.lane.next_nonce())
+            sign_call(chain.lane, call, chain.lane.next_nonce())
         assert refused.value.reason == reason
     assert (chain.reader.is_due(1), chain.reader.seats(1)) == (False, ())
 
@@ -215,8 +216,8 @@ def test_nonce_taken_by_another_transaction(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
     late, first = (
-        lane.sign(chain.signed_execution(admission(0)), nonce),
-        lane.sign(chain.signed_execution(admission(1)), nonce),
+        sign_call(lane, chain.signed_execution(admission(0)), nonce),
+        sign_call(lane, chain.signed_execution(admission(1)), nonce),
     )
     lane.broadcast(first)
     chain.mine()
@@ -286,7 +287,7 @@ def test_blocks_link_and_unknown_ones_are_errors(chain: Chain) -> None:
 def test_reorganisation_removes_events_and_receipts(chain: Chain) -> None:
     chain.mine()
     lane = chain.lane
-    signed = lane.sign(chain.signed_execution(admission(0)), lane.next_nonce())
+    signed = sign_call(lane, chain.signed_execution(admission(0)), lane.next_nonce())
     lane.broadcast(signed)
     chain.mine()
     before = chain.reader.head()
@@ -305,7 +306,7 @@ def test_reorganisation_removes_events_and_receipts(chain: Chain) -> None:
 def test_replacement_supersedes_an_underpriced_transaction(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    first = lane.sign(chain.signed_execution(admission(0)), nonce)
+    first = sign_call(lane, chain.signed_execution(admission(0)), nonce)
     lane.broadcast(first)
     assert lane.has_transaction(first.hash)
     chain.set_base_fee(4 * first.fees.max_wei)
