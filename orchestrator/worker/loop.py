@@ -23,7 +23,6 @@ from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.reader import RpcChainReader
-from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import RpcHealthCheck
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import DatabaseUnavailableError
@@ -53,8 +52,6 @@ _IDLE_POLLS = 20
 _MAX_BACKOFF_S = 10.0
 _DECIDE_EVERY_S = 5.0
 _SWEEP_EVERY_S = 3600.0
-_RPC_HEALTH_TIMEOUT_S = 3.0
-"""Short, because the health check of a slow endpoint delays the whole iteration."""
 
 
 @dataclass
@@ -237,14 +234,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         metrics=WorkerMetrics(plain_database, reader),
         webhooks=WebhookDeliveries(database, receivers, outlet.key, clock) if outlet.key else None,
         lease=lease,
-        rpc_health=RpcHealthCheck(
-            database,
-            clock,
-            open_monitored_endpoints(endpoints, deployment, timeout_s=_RPC_HEALTH_TIMEOUT_S),
-            deployment.chain_id,
-            settings.confirmations,
-            endpoints.avoid,
-        ),
+        rpc_health=RpcHealthCheck(database, clock, endpoints, deployment, settings.confirmations),
         retention=RetentionService(database, artifacts, clock, retention_s) if retention_s else None,
         audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=artifacts,

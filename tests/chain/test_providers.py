@@ -21,7 +21,7 @@ from contracts.protocol.views import calldata
 from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.ports import ExecuteAction
 from orchestrator.chain.reader import RpcChainReader
-from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
+from orchestrator.chain.rpc_health.service import digest_blocks
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import KEY, MANY_QUIRKS, InjectedRpcError, Quirks, running_provider
 from tests.chain.world import DEFAULT_TERMS, World
@@ -43,14 +43,13 @@ def as_read(world: World, url: str) -> dict[str, object]:
     """Return what each party reads, without log indices, which system logs can shift."""
     at, reader = world.deployment, RpcChainReader(url, world.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
-    (endpoint,) = open_monitored_endpoints(EndpointPool([url]), at, timeout_s=60)
     with pytest.raises(NodeRefusalError, match="no task 99"):
         node.task(99)
     return {
         "hub": [(each.event, each.block_hash) for each in reader.events(at.block, head)],
         "event blocks": reader.find_event_blocks(at.block, head),
         "next block": (reader.is_due(1), reader.seats(1)),
-        "block digests": endpoint.block_digests(at.block, at.block + 15),
+        "block digests": digest_blocks(Rpc(url, timeout_s=60), at, range(at.block, at.block + 16)),
         "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
         "verifier": ChainSource(url, at).read_task(1),
     }

@@ -11,7 +11,6 @@ from collegium.chain.client import EndpointPool
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpoints, split_by_severity
-from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S, RpcHealthCheck
 from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.database import SqlDatabase
@@ -63,17 +62,17 @@ def database(tmp_path: Path, databases: Databases) -> Iterator[SqlDatabase]:
 def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """The world is shared: other tests may have made many empty blocks after its events."""
     monkeypatch.setattr("orchestrator.chain.rpc_health.service._MAX_BLOCKS", 100_000)
+    monkeypatch.setattr("orchestrator.chain.rpc_health.service._TIMEOUT_S", 5)
 
 
 def watch_over(database: SqlDatabase, world: World, *urls: str) -> Watch:
     clock, avoided = Clock(), list[str]()
 
-    def avoid(names: Any) -> None:
-        avoided[:] = names
+    class Pool(EndpointPool):
+        def avoid(self, names: Any) -> None:
+            avoided[:] = names
 
-    endpoints = open_monitored_endpoints(EndpointPool(urls), world.deployment, timeout_s=5)
-    chain_id = world.deployment.chain_id
-    service = RpcHealthCheck(database, clock, endpoints, chain_id, CONFIRMATIONS, avoid)
+    service = RpcHealthCheck(database, clock, Pool(urls), world.deployment, CONFIRMATIONS)
     return Watch(service, database, clock, avoided)
 
 

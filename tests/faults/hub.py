@@ -59,7 +59,7 @@ _PROCESSES.set_forkserver_preload(
         "tests.faults.killable",
         "orchestrator.chain.lane",
         "orchestrator.chain.reader",
-        "orchestrator.chain.rpc_health.endpoint",
+        "orchestrator.chain.rpc_health.service",
         "psycopg",
         "sqlalchemy.dialects.postgresql.psycopg",
         "sqlalchemy.dialects.sqlite",

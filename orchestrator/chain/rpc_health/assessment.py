@@ -10,7 +10,7 @@ MAX_LAG_BLOCKS = 5
 """How far an endpoint may be behind another, since new blocks reach them at different times."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class EndpointProbe:
     """One endpoint's responses. ``block_digests`` covers final blocks that all endpoints have."""
 
@@ -74,9 +74,6 @@ def split_by_severity(results: Sequence[EndpointHealth]) -> tuple[tuple[str, ...
 
     A failure is an error if endpoints contradict each other, or if no endpoint is healthy.
     """
-    faulty = [each for each in results if each.fault is not None]
-    critical = [each for each in faulty if each.is_disputed or len(faulty) == len(results)]
-    return (
-        tuple(each.fault for each in critical if each.fault is not None),
-        tuple(each.fault for each in faulty if each.fault is not None and each not in critical),
-    )
+    all_failed = all(each.fault for each in results)
+    errors = tuple(each.fault for each in results if each.fault and (each.is_disputed or all_failed))
+    return errors, tuple(each.fault for each in results if each.fault and each.fault not in errors)

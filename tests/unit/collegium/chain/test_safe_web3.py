@@ -10,7 +10,7 @@ PROCESSES = (
     "orchestrator.app",
     "orchestrator.worker.loop",
     "orchestrator.chain.reader",
-    "orchestrator.chain.rpc_health.endpoint",
+    "orchestrator.chain.rpc_health.service",
     "tier_global.supernode.client_app",
     "tier_global.superlink.server_app",
     "collegium.verify.cli",
