@@ -25,11 +25,10 @@ from collegium.verify.command import (
 )
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.evidence import verify_bundle
-from collegium.verify.rendering import print_verdict
+from collegium.verify.rendering import print_log_line, print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
 from collegium.verify.watch.folder import open_folder
-from collegium.verify.watch.loop import log, run_watch_loop
 from collegium.verify.watch.watcher import WatchConfig, Watcher
 from collegium.verify.watch.webhook import Webhook
 from contracts.protocol.deployment import Deployment
@@ -125,8 +124,8 @@ def verify(
         config = WatchConfig(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
         webhook = Webhook(webhook_url) if webhook_url else None
         with open_folder(folder, at, task, read_key(key_file)) as opened:
-            watcher = Watcher(config, opened, webhook, log)
-            raise typer.Exit(run_watch_loop(watcher, interval_s, once=once, exit_on_wrong=exit_on_wrong))
+            watcher = Watcher(config, opened, webhook, print_log_line)
+            raise typer.Exit(watcher.run(interval_s, once=once, exit_on_wrong=exit_on_wrong))
 
 
 def _end_with(verdict: Verdict, as_json: bool) -> NoReturn:

@@ -4,10 +4,11 @@ Every endpoint is asked for everything, at the latest block that all of them hav
 """
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import fields, is_dataclass
 from itertools import zip_longest
+from typing import TypeVar
 
 from collegium.chain.address import EndpointUrl
 from collegium.chain.errors import ChainError
@@ -20,6 +21,7 @@ from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event
 
+_T = TypeVar("_T")
 _MAX_LAG_S = 300
 """Without this limit, one endpoint that hides recent blocks would make all of them show an older model."""
 _MAX_CATCH_UPS = 3
@@ -52,6 +54,14 @@ class CrossCheckedChain:
         for (_, chain), (_, before) in zip(self._chains, earlier._chains, strict=True):
             chain.history = before.history
 
+    def _ask_each(self, read: Callable[[ChainSource], _T]) -> list[_T]:
+        """Return what ``read`` returns at each endpoint. An error names the endpoint's host."""
+        results = []
+        for host, chain in self._chains:
+            with _tag_errors(host):
+                results.append(read(chain))
+        return results
+
     def _select_block(self) -> None:
         """Rewind all endpoints to the latest confirmed block that they have in common."""
         last, behind = min(self._chains, key=lambda each: each[1].block)
@@ -72,9 +82,7 @@ class CrossCheckedChain:
             self.block -= confirmations
             if self.block < self._deployment.block:
                 raise ChainError(f"the contracts do not have {confirmations} confirmations yet")
-            for host, chain in self._chains:
-                with _tag_errors(host):
-                    chain.rewind_to(self.block)
+            self._ask_each(lambda chain: chain.rewind_to(self.block))
         self.block_time_unix_s = self._chains[0][1].block_time_unix_s
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
@@ -86,11 +94,7 @@ class CrossCheckedChain:
             ChainError: An endpoint failed.
             UnknownTaskError: There is no such task.
         """
-        for host, chain in self._chains:
-            with _tag_errors(host):
-                if not chain.is_last_closed(task, last):
-                    return False
-        return True
+        return all(self._ask_each(lambda chain: chain.is_last_closed(task, last)))
 
     def read_task(self, task: int, compare: Comparison) -> TaskFacts:
         """Check the contracts' code and read the task's data at every endpoint; return it if all agree.
@@ -114,27 +118,19 @@ class CrossCheckedChain:
                     changes = {"fact": f"{found.wrong.fact} at {host}", "suspect": Suspect.ENDPOINT}
                     raise MismatchError(found.wrong.model_copy(update=changes)) from found
         self._read_histories()
-        readings: list[tuple[str, TaskFacts]] = []
-        for host, chain in self._chains:
-            with _tag_errors(host):
-                readings.append((host, chain.read_task(task)))
-        (first_host, first), *others = readings
-        for host, facts in others:
+        first, *others = self._ask_each(lambda chain: chain.read_task(task))
+        first_host, *hosts = (host for host, _ in self._chains)
+        for facts, host in zip(others, hosts, strict=True):
             _require_same(first, first_host, facts, host)
         return first
 
     def _read_histories(self) -> None:
         """Read the old logs, then select a new block, whose state the endpoints have not pruned meanwhile."""
         for _ in range(_MAX_CATCH_UPS):
-            before, has_read = self.block, False
-            for host, chain in self._chains:
-                with _tag_errors(host):
-                    has_read |= chain.extend_history()
-            if not has_read:
+            if not any(self._ask_each(ChainSource.extend_history)):
                 return
-            for host, chain in self._chains:
-                with _tag_errors(host):
-                    chain.move_to_latest()
+            before = self.block
+            self._ask_each(ChainSource.move_to_latest)
             self._select_block()
             if self.block < before:
                 raise ChainError(f"an endpoint fell back from block {before} to {self.block}: try again")

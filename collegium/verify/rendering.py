@@ -127,3 +127,8 @@ def print_line(console: Console, message: str, style: str = "default") -> None:
         style: A rich style, such as "bold red".
     """
     console.print(sanitize_line(message), style=style, markup=False, highlight=False, soft_wrap=True)
+
+
+def print_log_line(line: str) -> None:
+    """Print one line with a UTC timestamp."""
+    typer.echo(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {sanitize_line(line)}")

@@ -25,7 +25,6 @@ from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.watch import folder
-from collegium.verify.watch.loop import run_watch_loop
 from collegium.verify.watch.watcher import REVERIFY_INTERVAL_S, WatchConfig, Watcher
 from collegium.verify.watch.webhook import Webhook
 from contracts.adapter.manifest import Buffer
@@ -240,7 +239,7 @@ def test_watcher_survives_an_outage_with_backoff(driver: ChainDriver) -> None:
         watching(driver, rpc_urls=[url]) as watcher,
         pytest.raises(KeyboardInterrupt),
     ):
-        run_watch_loop(watcher, 1, once=False, exit_on_wrong=True, wait=wait)
+        watcher.run(1, once=False, exit_on_wrong=True, wait=wait)
     assert (waits, len(signed())) == ([2, 4, 8, 8, 1], 1)
 
 

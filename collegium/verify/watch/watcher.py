@@ -1,13 +1,16 @@
-"""One check of the watcher: verify if something changed, sign what is certain, and send alerts.
+"""The watcher: verifies a task when it has changed, signs what is certain, and sends alerts.
 
 The watcher sees a task only through its ``Verdict`` and its number of closed rounds. It knows nothing of how
-a round is settled, and the caller supplies the time.
+a round is settled.
 """
 
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from collegium.chain.errors import ChainError
+from collegium.cli.exit_codes import ExitCode
+from collegium.system.retry import backoff_delay_s
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.checks import verify_at
 from collegium.verify.command import time_limit
@@ -24,6 +27,7 @@ from contracts.sanitize import sanitize_line, truncate_middle
 
 REVERIFY_INTERVAL_S = 3600
 """Verify again even if no round has closed: payments happen between rounds, and the count may be a lie."""
+_MAX_INTERVALS = 8
 
 
 @dataclass(frozen=True)
@@ -67,6 +71,47 @@ class Watcher:
         self._last_agreed: CrossCheckedChain | None = None
         self._notes: set[str] = set()
         self.status = folder.status
+
+    def run(
+        self,
+        interval_s: float,
+        *,
+        once: bool,
+        exit_on_wrong: bool,
+        wait: Callable[[float], None] = time.sleep,
+    ) -> ExitCode:
+        """Check the task repeatedly, sleeping in between. Runs forever unless a flag ends the loop.
+
+        Args:
+            interval_s: The time between checks. It backs off to eight times this while checks fail.
+            once: Stop after one check.
+            exit_on_wrong: Stop when verification finds a mismatch.
+            wait: The function that sleeps.
+
+        Returns:
+            ``WRONG_FACT`` after a mismatch, ``NO_VERDICT`` if the single check was incomplete, or ``OK``.
+
+        Raises:
+            OSError: The state folder cannot be written.
+        """
+        status = self.status
+        self._log(f"watching task {status.task} as {status.validator}")
+        failures = 0
+        while True:
+            self.check(int(time.time()))
+            if status.wrong is not None and (once or exit_on_wrong):
+                self._log(f"WRONG: {status.wrong.message}")
+                return ExitCode.WRONG_FACT
+            if once:
+                self._log(
+                    f"ok: {status.verified_rounds} closed rounds"
+                    if status.ok
+                    else f"no verdict: {status.outage}"
+                )
+                return ExitCode.OK if status.ok else ExitCode.NO_VERDICT
+            # Back off: a failing check reads all events, and may download a bad artifact again.
+            failures = 0 if status.ok else failures + 1
+            wait(backoff_delay_s(failures + 1, interval_s, _MAX_INTERVALS * interval_s))
 
     def check(self, now_unix_s: int) -> None:
         """Verify the task if it changed or is due, sign verdicts on newly closed rounds, and send alerts.
