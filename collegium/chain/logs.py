@@ -1,9 +1,11 @@
 """Fetches contract logs from providers that limit block ranges, lack filters, or add system logs."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
-from collegium.chain.bloom import compute_bloom, may_contain_logs
+from eth_utils.crypto import keccak
+
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, RpcRejectedError, RpcUnavailableError
 from collegium.chain.values import parse_array, parse_bytes, parse_object, parse_quantity, parsing_response
@@ -13,6 +15,9 @@ DEFAULT_RANGE_BLOCKS = 2_000
 _WIDE_RANGE_BLOCKS = 10_000
 _WIDEN_AFTER_RANGES = 16
 """Try a wider range after this many successes in a row: a few full blocks may have caused the failure."""
+_BLOOM_BITS = 2048
+_HASH_OFFSETS = (0, 2, 4)
+"""Offsets of the byte pairs in an item's hash that select its three bits (Yellow Paper, 4.4.1)."""
 
 Log = dict[str, Any]
 
@@ -144,3 +149,27 @@ def _index(log: Log) -> int:
 
 def _emitter(log: Log) -> str:
     return "0x" + parse_bytes(log.get("address"), "address of a log", length=20).hex()
+
+
+def compute_bloom(logs: Iterable[Mapping[str, Any]]) -> int:
+    """Return the 2048-bit ``logsBloom`` of a block that has exactly these JSON-RPC logs."""
+    bloom = 0
+    for log in logs:
+        for item in (log["address"], *log["topics"]):
+            bloom |= _bloom_bits(item)
+    return bloom
+
+
+def may_contain_logs(addresses: Iterable[str], header: Mapping[str, Any]) -> bool:
+    """Return whether a block's bloom filter matches one of the addresses. False is certain, True is not."""
+    bloom = int(header["logsBloom"], 16)
+    return any(bloom & bits == bits for bits in map(_bloom_bits, addresses))
+
+
+@lru_cache(maxsize=4096)
+def _bloom_bits(item: str) -> int:
+    digest = keccak(hexstr=item)
+    bits = 0
+    for at in _HASH_OFFSETS:
+        bits |= 1 << (int.from_bytes(digest[at : at + 2], "big") % _BLOOM_BITS)
+    return bits
