@@ -16,26 +16,31 @@ from contracts.protocol.terms import MAX_IDLE_S, Terms
 
 
 @dataclass(frozen=True)
-class CouncilState:
+class Projected:
+    """Base class of the values that the projection stores as documents."""
+
+    changed_block: int = field(default=0, kw_only=True)
+
+
+@dataclass(frozen=True)
+class CouncilState(Projected):
     """The council's members, its signature threshold, and the helper that may request rounds."""
 
     members: tuple[str, ...] = ()
     threshold: int = 0
     helper: str | None = None
-    changed_block: int = 0
 
 
 @dataclass(frozen=True)
-class ExecutedAction:
+class ExecutedAction(Projected):
     """A governance action that the Council contract executed, whoever sent the transaction."""
 
     digest: str
     signers: tuple[str, ...]
-    changed_block: int = 0
 
 
 @dataclass(frozen=True)
-class NodeState:
+class NodeState(Projected):
     """A network's node. The nonces are those that its next messages to each contract must use."""
 
     node: str
@@ -45,21 +50,19 @@ class NodeState:
     admitted_unix_s: int = 0
     tasks_nonce: int = 0
     registry_nonce: int = 0
-    changed_block: int = 0
 
 
 @dataclass(frozen=True)
-class GroupState:
+class GroupState(Projected):
     """A group: the node that owns it, and the account that receives its pay."""
 
     group: int
     owner: str
     payee: str
-    changed_block: int = 0
 
 
 @dataclass(frozen=True)
-class ConsentState:
+class ConsentState(Projected):
     """A group owner's latest consent to the admission of ``member`` with the signing key ``signer``."""
 
     owner: str
@@ -67,7 +70,6 @@ class ConsentState:
     signer: str
     expiry_unix_s: int
     is_used: bool = False
-    changed_block: int = 0
 
     def allows(self, signer: str, now_unix_s: int) -> bool:
         """Return whether this permission for a node to join an owner's group of nodes can be used now.
@@ -94,7 +96,7 @@ class TreasuryState:
 
 
 @dataclass(frozen=True)
-class TaskState:
+class TaskState(Projected):
     """A task. Its next round starts from ``parent_digest``; ``rounds_played`` excludes aborted rounds."""
 
     task: int
@@ -115,7 +117,6 @@ class TaskState:
     treasury: TreasuryState = TreasuryState()
     improvements: tuple[RoundImprovement, ...] = ()
     """One entry per played round that is not voided, in order, so that the learning curve loads no rounds."""
-    changed_block: int = 0
 
     @property
     def is_over(self) -> bool:
@@ -149,14 +150,13 @@ class TaskState:
 
 
 @dataclass(frozen=True)
-class ApprovalState:
+class ApprovalState(Projected):
     """A node's latest approval of a task. It is in force only if ``TaskState.approved`` lists the node."""
 
     task: int
     node: str
     policy_digest: str
     transaction_hash: str
-    changed_block: int = 0
     approved_unix_s: int = 0
 
 
@@ -208,7 +208,7 @@ class Fine:
 
 
 @dataclass(frozen=True)
-class ResultState:
+class ResultState(Projected):
     """A node's outcome in a closed round: points for its group, a fault, or both.
 
     ``fine`` is None for an unfunded task, and until the round is booked in the treasury.
@@ -222,11 +222,10 @@ class ResultState:
     fault: Fault
     fine: Fine | None = None
     is_voided: bool = False
-    changed_block: int = 0
 
 
 @dataclass(frozen=True)
-class RoundState:
+class RoundState(Projected):
     """One round. Proposers and voters are in draw order; all other lists are sorted by node."""
 
     task: int
@@ -249,7 +248,6 @@ class RoundState:
     results: tuple[ResultState, ...] = ()
     work_seconds: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Time from the start of a phase to a node's seal, commitment or attestation, by phase label and node."""
-    changed_block: int = 0
 
     @property
     def drawn(self) -> tuple[str, ...]:
@@ -307,18 +305,17 @@ class RoundState:
         }
 
 
-Projected = (
-    CouncilState
-    | ExecutedAction
-    | NodeState
-    | GroupState
-    | ConsentState
-    | TaskState
-    | ApprovalState
-    | RoundState
-    | ResultState
-)
-"""The types that the projection stores as documents."""
+_KEY_FIELDS: dict[type[Projected], tuple[str, ...]] = {
+    CouncilState: (),
+    ExecutedAction: ("digest",),
+    NodeState: ("node",),
+    GroupState: ("group",),
+    ConsentState: ("owner", "member"),
+    TaskState: ("task",),
+    ApprovalState: ("node", "task"),
+    RoundState: ("task", "round"),
+    ResultState: ("task", "round", "node"),
+}
 
 
 def build_key(*parts: int | str) -> str:
@@ -328,22 +325,4 @@ def build_key(*parts: int | str) -> str:
 
 def build_state_key(state: Projected) -> str:
     """Return the database key of an on-chain object, such as a task or round; unique within its type."""
-    match state:
-        case CouncilState():
-            return build_key()
-        case ExecutedAction():
-            return build_key(state.digest)
-        case NodeState():
-            return build_key(state.node)
-        case GroupState():
-            return build_key(state.group)
-        case ConsentState():
-            return build_key(state.owner, state.member)
-        case TaskState():
-            return build_key(state.task)
-        case ApprovalState():
-            return build_key(state.node, state.task)
-        case RoundState():
-            return build_key(state.task, state.round)
-        case ResultState():
-            return build_key(state.task, state.round, state.node)
+    return build_key(*(getattr(state, name) for name in _KEY_FIELDS[type(state)]))

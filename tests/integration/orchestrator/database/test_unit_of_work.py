@@ -110,9 +110,10 @@ def test_newest_faults_are_ordered_by_block_and_not_by_task(database: SqlDatabas
 
 def test_rewind_removes_versions_and_their_lookup_keys(database: SqlDatabase) -> None:
     first, second, third = (
-        ApprovalState(1, NODE, f"policy {n}", DIGEST, block) for n, block in enumerate((5, 6, 6))
+        ApprovalState(1, NODE, f"policy {n}", DIGEST, changed_block=block)
+        for n, block in enumerate((5, 6, 6))
     )
-    other = ApprovalState(10, OTHER, "another policy", DIGEST, 5)
+    other = ApprovalState(10, OTHER, "another policy", DIGEST, changed_block=5)
     with database.write() as unit:
         unit[ProjectionRepository].save(first, other, second, third)
         assert unit[ProjectionRepository].approvals(1) == {NODE: third}
