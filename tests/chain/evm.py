@@ -110,8 +110,7 @@ class EvmChain:
 def error_selectors() -> dict[str, str]:
     """Return the selectors of all contract errors, by error name."""
     return {
-        entry["name"]: "0x" + function_abi_to_4byte_selector(entry).hex()
+        error: "0x" + function_abi_to_4byte_selector(entry).hex()
         for name in get_args(abi.ContractName)
-        for entry in abi.load(name).abi
-        if entry["type"] == "error"
+        for error, entry in abi.load(name).entries("error").items()
     }
