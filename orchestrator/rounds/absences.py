@@ -58,6 +58,10 @@ _EXPLANATIONS = {
         "its node and the hub run incompatible versions",
         "Upgrade the older one, so that the first two numbers match.",
     ),
+    AbsenceReason.AGGREGATE_MISMATCH: (
+        "its node reports that the model of an earlier round is forged",
+        'Check the task with "collegium verify"; the council voids a forged round.',
+    ),
     AbsenceReason.REPLY_REJECTED: (
         "what its node sent breaks a rule of the protocol",
         "Its operator checks that node and hub run the same version.",

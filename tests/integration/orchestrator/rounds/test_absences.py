@@ -7,12 +7,13 @@ from typing import Any
 import pytest
 
 from contracts.digests import ZERO_DIGEST
+from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import IndexedEvent
 from orchestrator.chain.projection.rules import Ledger
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.rounds.absences import build_absences
+from orchestrator.rounds.absences import _EXPLANATIONS, build_absences
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -85,3 +86,7 @@ def test_only_drawn_nodes_are_recorded_once_each(rig: Rig) -> None:
     assert (
         rig.coordinator.put("/v1/tasks/1/rounds/9/absences/training", json={"items": []}).status_code == 404
     )
+
+
+def test_every_reason_has_an_explanation() -> None:
+    assert set(_EXPLANATIONS) == set(AbsenceReason)
