@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from sqlalchemy import select
 
-from contracts.api.absences import AbsenceResponse
+from contracts.api.rounds import AbsenceResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.state import RoundState
@@ -114,7 +114,7 @@ def _build_phase_absences(
             explanation, advice = _UNKNOWN if note is None else _EXPLANATIONS[AbsenceReason(note.reason)]
             yield AbsenceResponse(
                 node=node,
-                phase=phase,
+                phase=phase.label,
                 reason=None if note is None else note.reason,
                 since_unix_s=None if note is None else note.since_unix_s,
                 explanation=explanation,

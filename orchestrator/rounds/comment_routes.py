@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 
 from contracts.api.base import ListPage
-from contracts.api.comments import CommentResponse
+from contracts.api.rounds import CommentResponse
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
@@ -31,7 +31,7 @@ def decline_task(
     task: TaskInPath, node: NodeInPath, request: CommentRequest, services: ServicesDep, caller: Caller
 ) -> CommentResponse:
     """Record why the operator's own network declines a task. It can still approve later."""
-    return services[CommentService].decline(caller, task, node, request)
+    return services[CommentService].add(caller, "declined", (task, 0, node), request)
 
 
 @router.put(_FAULT + "/explanation")
@@ -44,7 +44,7 @@ def explain_fault(
     caller: Caller,
 ) -> CommentResponse:
     """Add a comment that explains a fault of the operator's own network, such as a missed deadline."""
-    return services[CommentService].comment_on_fault(caller, "explained", (task, round_number, node), request)
+    return services[CommentService].add(caller, "explained", (task, round_number, node), request)
 
 
 @router.put(_FAULT + "/ruling")
@@ -60,4 +60,4 @@ def uphold_fault(
 
     Waiving its fine instead takes a governance action.
     """
-    return services[CommentService].comment_on_fault(caller, "upheld", (task, round_number, node), request)
+    return services[CommentService].add(caller, "upheld", (task, round_number, node), request)

@@ -8,7 +8,7 @@ from pydantic import Field
 from sqlalchemy import select, tuple_
 
 from collegium.web.errors import ConflictError, NotFoundError
-from contracts.api.comments import CommentKind, CommentResponse
+from contracts.api.rounds import CommentKind, CommentResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -35,69 +35,39 @@ class CommentService:
     database: Database
     clock: Clock
 
-    def decline(self, caller: Principal, task: int, node: str, request: CommentRequest) -> CommentResponse:
-        """Record that a network declines a task.
+    def add(
+        self, caller: Principal, kind: CommentKind, subject: tuple[int, int, str], request: CommentRequest
+    ) -> CommentResponse:
+        """Store why a network declines a task, or a comment on its failure in a round (a fault).
 
         Args:
             caller: The comment's author.
-            task: Task number.
-            node: The network's node address.
+            kind: `"declined"` for a task. For a fault, `"explained"` by its node or `"upheld"` by an admin.
+            subject: The task, round and node. The round is 0 for `"declined"`.
             request: The reason.
 
         Raises:
             NotAllowedError: The caller operates another network.
-            NotFoundError: The task or node does not exist.
-            ConflictError: The network currently approves the task.
+            NotFoundError: The task, node or fault does not exist.
+            ConflictError: The network currently approves the task that it declines.
         """
+        (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
         permissions.require_node(caller, node)
         with self.database.write() as unit:
-            require_node(unit, node)
-            if node in require_task(unit, task).approved:
+            if kind != "declined":
+                result = unit[ProjectionRepository].result(*subject)
+                if result is None or result.fault is Fault.NONE:
+                    raise NotFoundError("this node has no fault in that round")
+            elif require_node(unit, node).node in require_task(unit, task).approved:
                 raise ConflictError(
                     "the network has approved the task; `collegium node revoke` takes that back"
                 )
-            return self._save(unit, caller, "declined", (task, 0, node), request)
-
-    def comment_on_fault(
-        self, caller: Principal, kind: CommentKind, subject: tuple[int, int, str], request: CommentRequest
-    ) -> CommentResponse:
-        """Store a comment on a node's recorded failure in a round (a fault), such as a missed reply.
-
-        The comment is either the network's explanation or an admin's decision that the fault stands.
-
-        Args:
-            caller: The comment's author.
-            kind: `"explained"` or `"upheld"`.
-            subject: The fault's task, round and node.
-            request: The reason.
-
-        Raises:
-            NotAllowedError: The caller operates another network.
-            NotFoundError: The node has no fault in that round.
-        """
-        permissions.require_node(caller, subject[2])
-        with self.database.write() as unit:
-            result = unit[ProjectionRepository].result(*subject)
-            if result is None or result.fault is Fault.NONE:
-                raise NotFoundError("this node has no fault in that round")
-            return self._save(unit, caller, kind, subject, request)
-
-    def _save(
-        self,
-        unit: UnitOfWork,
-        caller: Principal,
-        kind: CommentKind,
-        subject: tuple[int, int, str],
-        request: CommentRequest,
-    ) -> CommentResponse:
-        (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
-        is_new = unit.get(Comment, (task, number, node, kind)) is None
-        comment = unit.merge(Comment(task, number, node, kind, request.reason, caller.name[:100], now_unix_s))
-        # Events also reach webhooks, so they never include the comment's text.
-        event = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
-        if is_new:
-            unit[StreamRepository].append(event, now_unix_s)
-        return CommentResponse.from_source(comment)
+            if unit.get(Comment, (*subject, kind)) is None:
+                # Events also reach webhooks, so they never include the comment's text.
+                event = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
+                unit[StreamRepository].append(event, now_unix_s)
+            comment = unit.merge(Comment(*subject, kind, request.reason, caller.name[:100], now_unix_s))
+            return CommentResponse.from_source(comment)
 
 
 def load_comments(

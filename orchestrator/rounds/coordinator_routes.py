@@ -7,10 +7,9 @@ from fastapi import APIRouter, Path
 from pydantic import Field, field_validator
 from sqlalchemy import delete
 
-from contracts.api.absences import AbsenceList, WorkingPhase
 from contracts.api.base import NonNegativeInt
 from contracts.api.communication import CommunicationResponse
-from contracts.api.rounds import AggregateChecksResponse
+from contracts.api.rounds import AbsenceList, AggregateChecksResponse, WorkingPhase
 from contracts.digests import Digest
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Address

@@ -3,7 +3,7 @@
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from contracts.api.comments import CommentKind
+from contracts.api.rounds import CommentKind
 from orchestrator.chain.projection.tables import DocumentKey
 from orchestrator.database.base import Address, DigestText, Record
 

@@ -177,9 +177,7 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     scenario.fine(3, BIRS)
     with audit_as(audit_context(operator_principal(BIRS), "explain_fault", TASK, BIRS)):
         comment = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
-        services[CommentService].comment_on_fault(
-            operator_principal(BIRS), "explained", (TASK, 3, BIRS), comment
-        )
+        services[CommentService].add(operator_principal(BIRS), "explained", (TASK, 3, BIRS), comment)
     _second_task(scenario, services)
     with audit_as(audit_context(operator_principal(AARE), "report_withdrawal", TASK, AARE)):
         services[WithdrawalService].report(operator_principal(AARE), AARE, TASK, 3, 2)
@@ -228,7 +226,7 @@ def _second_task(scenario: Scenario, services: Services) -> None:
     scenario.emit(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
     with audit_as(audit_context(operator_principal(CASSARATE), "decline_task", 2, CASSARATE)):
         comment = CommentRequest(reason="Our radiology writes no structured reports.")
-        services[CommentService].decline(operator_principal(CASSARATE), 2, CASSARATE, comment)
+        services[CommentService].add(operator_principal(CASSARATE), "declined", (2, 0, CASSARATE), comment)
 
 
 def _summary(scenario: Scenario) -> EgressSummary:

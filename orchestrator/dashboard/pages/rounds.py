@@ -114,9 +114,7 @@ def _comment(
     ctx: PageContext, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]
 ) -> Response:
     def keep() -> None:
-        ctx.services[CommentService].comment_on_fault(
-            ctx.session, kind, subject, ctx.parse_form(CommentRequest)
-        )
+        ctx.services[CommentService].add(ctx.session, kind, subject, ctx.parse_form(CommentRequest))
 
     return ctx.confirm(kind, _parent_path(ctx), keep, name=_name(ctx, subject[2]))
 

@@ -118,7 +118,9 @@ def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
     assert node is not None, "this operation is restricted to operators"
 
     def decline() -> str:
-        ctx.services[CommentService].decline(ctx.session, task, node, ctx.parse_form(CommentRequest))
+        ctx.services[CommentService].add(
+            ctx.session, "declined", (task, 0, node), ctx.parse_form(CommentRequest)
+        )
         return f"/tasks/{task}/approval"
 
     with ctx.read_consortium() as consortium:

@@ -215,8 +215,8 @@ def test_nothing_from_outside_becomes_markup(scenario: Scenario) -> None:
         unit[SpecRepository].upsert(SPEC.digest, SPEC).purpose = hostile
         unit.add(AlertRecord("disk", hostile))
     comments, text = showcase.app.state.services[CommentService], CommentRequest(reason=hostile)
-    comments.decline(operator_principal(BIRS), 2, BIRS, text)
-    comments.comment_on_fault(operator_principal(BIRS), "explained", (TASK, 3, BIRS), text)
+    comments.add(operator_principal(BIRS), "declined", (2, 0, BIRS), text)
+    comments.add(operator_principal(BIRS), "explained", (TASK, 3, BIRS), text)
     pages = [browser.get(path).text for _, browser, path in showcase.pages()]
     assert not any("<i x" in each or "x='\"" in each for each in pages)
     assert sum(hostile in visible_text(each) for each in pages) > 15
