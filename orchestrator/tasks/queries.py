@@ -1,10 +1,9 @@
 """Database queries for task spec metadata and task templates."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from operator import attrgetter
 
-from sqlalchemy import delete, func, select, union
+from sqlalchemy import delete, func, select
 
 from contracts.api.drafts import TaskTemplateResponse
 from contracts.api.statistics import StatisticsResponse
@@ -18,57 +17,23 @@ _OF_A_TASK = func.length(NameRow.subject) == DigestText.length
 _SAME_SPEC = SpecMetadata.spec_digest == NameRow.subject
 
 
-@dataclass(frozen=True)
-class TaskSummary:
-    """A task's name and purpose, and the nodes asked to approve it (all, if empty)."""
-
-    name: str | None = None
-    purpose: str | None = None
-    requested_nodes: tuple[str, ...] = ()
-    source_digest: str | None = None
-    """The model that the initial adapter is a copy of, without its outer optimiser state."""
-
-
 class SpecRepository(Repository):
     """Reads and writes the metadata of task specs."""
 
-    _cache: dict[str, TaskSummary] | None = None
+    _cache: dict[str, SpecMetadata] | None = None
 
     def enable_cache(self) -> None:
-        """Read each summary only once. Use only in a read-only unit of work."""
+        """Read each spec's metadata only once. Use only in a read-only unit of work."""
         self._cache = {}
 
-    def summaries(self, spec_digests: Collection[str]) -> dict[str, TaskSummary]:
-        """Return each task's name, purpose and requested nodes, keyed by spec digest.
-
-        A task that was created without the hub has no name.
-        """
+    def load_metadata(self, spec_digests: Collection[str]) -> dict[str, SpecMetadata]:
+        """Return the metadata of specs by digest, in one query. It is empty if a spec is not indexed."""
         found = {} if self._cache is None else self._cache
         if missing := set(spec_digests).difference(found):
-            found |= self._read_summaries(missing)
+            query = select(SpecMetadata).where(SpecMetadata.spec_digest.in_(missing))
+            stored = {each.spec_digest: each for each in self._session.scalars(query)}
+            found |= {digest: stored.get(digest) or SpecMetadata(digest) for digest in missing}
         return {digest: found[digest] for digest in spec_digests}
-
-    def _read_summaries(self, spec_digests: Collection[str]) -> dict[str, TaskSummary]:
-        known = union(
-            select(NameRow.subject.label("digest")).where(NameRow.subject.in_(spec_digests)),
-            select(SpecMetadata.spec_digest).where(SpecMetadata.spec_digest.in_(spec_digests)),
-        ).subquery()
-        query = (
-            select(
-                known.c.digest,
-                NameRow.name,
-                SpecMetadata.purpose,
-                SpecMetadata.requested_nodes,
-                SpecMetadata.source_digest,
-            )
-            .select_from(known)
-            .outerjoin(NameRow, NameRow.subject == known.c.digest)
-            .outerjoin(SpecMetadata, SpecMetadata.spec_digest == known.c.digest)
-        )
-        return dict.fromkeys(spec_digests, TaskSummary()) | {
-            digest: TaskSummary(name, purpose, tuple(nodes or ()), source)
-            for digest, name, purpose, nodes, source in self._session.execute(query)
-        }
 
     def names(self) -> dict[str, str]:
         """Return the names of all tasks ever drafted at this hub, keyed by spec digest."""

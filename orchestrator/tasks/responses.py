@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 
 from contracts.api.tasks import ImprovementResponse, TaskResponse
+from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
@@ -13,11 +14,14 @@ from orchestrator.tasks.queries import SpecRepository
 
 def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
     """Build the API response that describes each task, with a constant number of database queries."""
-    summaries = unit[SpecRepository].summaries({task.terms.spec_digest for task in tasks})
+    digests = {task.terms.spec_digest for task in tasks}
+    metadata, names = unit[SpecRepository].load_metadata(digests), unit[NameRepository].get_names(digests)
     return [
         TaskResponse.from_source(
             task,
-            **vars(summaries[task.terms.spec_digest]),
+            name=names.get(task.terms.spec_digest),
+            purpose=metadata[task.terms.spec_digest].purpose,
+            requested_nodes=metadata[task.terms.spec_digest].requested_nodes,
             final=unit[ProjectionRepository].is_final(task),
             status=task.status,
             forged_round=unit[AggregateRepository].forged_rounds.get(task.task),

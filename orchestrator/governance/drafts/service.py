@@ -175,9 +175,8 @@ class DraftService:
         """
         with self.database.read() as unit:
             terms, names = require_task(unit, task).terms, unit[SpecRepository].names()
-            requested_nodes = (
-                unit[SpecRepository].summaries([terms.spec_digest])[terms.spec_digest].requested_nodes
-            )
+            (metadata,) = unit[SpecRepository].load_metadata([terms.spec_digest]).values()
+            requested_nodes = tuple(metadata.requested_nodes)
             nodes = unit[ProjectionRepository].get_nodes(requested_nodes)
         draft = build_draft(load_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
         still_in = tuple(node for node in requested_nodes if node in nodes and nodes[node].admitted)

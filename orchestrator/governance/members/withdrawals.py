@@ -152,13 +152,13 @@ def build_withdrawal_responses(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> 
         return []
     chain = unit[ProjectionRepository]
     history, tasks = chain.model_history({row.node for row in rows}), chain.tasks()
-    summaries = unit[SpecRepository].summaries({each.terms.spec_digest for each in tasks})
+    metadata = unit[SpecRepository].load_metadata({each.terms.spec_digest for each in tasks})
     # An initial adapter that was extracted from a model counts as that model.
     initial = {each.task: each.terms.initial_adapter_digest for each in tasks}
     cut = {
         initial[each.task]: source
         for each in tasks
-        if (source := summaries[each.terms.spec_digest].source_digest)
+        if (source := metadata[each.terms.spec_digest].source_digest)
     }
     models = {
         task: [ModelRef(task=task, round=0, digest=cut.get(digest, digest))]

@@ -19,7 +19,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.governance.drafts import service
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
-from orchestrator.tasks.queries import SpecRepository, TaskSummary
+from orchestrator.tasks.queries import SpecRepository
 from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
@@ -148,12 +148,8 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_template(
     rig.step()
     assert len(list_templates(rig)) == 1
     with rig.database.read() as unit, statements(rig.database) as sent:
-        headings = unit[SpecRepository].summaries([TEMPLATE.digest, *(spec.digest for spec in specs)])
-    assert list(headings.values()) == [
-        TaskSummary(),
-        TaskSummary("one", "For one."),
-        TaskSummary("two", "For two."),
-    ]
+        metadata = unit[SpecRepository].load_metadata([TEMPLATE.digest, *(spec.digest for spec in specs)])
+    assert [each.purpose for each in metadata.values()] == [None, "For one.", "For two."]
     assert len([each for each in sent if "SELECT" in str(each)]) == 1
 
 
