@@ -45,7 +45,6 @@ from orchestrator.identity import session_routes as sessions
 from orchestrator.identity import sign_in_routes as sign_in
 from orchestrator.identity import token_routes as tokens
 from orchestrator.identity import user_routes as users
-from orchestrator.models import evaluation_routes as evaluations
 from orchestrator.models import routes as models
 from orchestrator.monitoring import health, metrics
 from orchestrator.monitoring.logs import configure_logs
@@ -55,7 +54,6 @@ from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
 from orchestrator.reports import routes as reports
 from orchestrator.rounds import comment_routes, coordinator_routes
-from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
 from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
@@ -79,11 +77,10 @@ _ROUTERS = (
     rounds.router,
     messages.router,
     coordinator_routes.router,
-    evaluations.router,
     models.router,
     reports.router,
     intents.router,
-    results.router,
+    rounds.ledger_router,
     tokens.router,
     sign_in.router,
     audit.router,

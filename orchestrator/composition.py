@@ -28,7 +28,7 @@ from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserService
-from orchestrator.models.evaluations import EvaluationService
+from orchestrator.models.service import EvaluationService
 from orchestrator.options import AppOptions
 from orchestrator.reports.evidence import EvidenceService
 from orchestrator.rounds.comments import CommentService

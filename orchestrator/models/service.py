@@ -1,7 +1,8 @@
-"""Builds model lists, model cards and comparisons from the chain projection."""
+"""Builds model lists, model cards and comparisons from the chain projection, and stores evaluations."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
 
 from collegium.web.errors import ConflictError, NotFoundError
 from collegium.web.keyset import Key, Page
@@ -15,7 +16,6 @@ from contracts.api.models import (
     ModelCardResponse,
     ModelResponse,
     NetworkResponse,
-    ResultsResponse,
 )
 from contracts.api.status import Privacy
 from contracts.protocol.settlement import Standing
@@ -23,16 +23,22 @@ from contracts.task.adapter import Lora
 from contracts.task.data import get_strata
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.chain.projection.lookups import require_task
+from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
-from orchestrator.database import UnitOfWork
+from orchestrator.common.clock import Clock
+from orchestrator.database import Database, UnitOfWork
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository
+from orchestrator.models.tables import EvaluationRecord
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.reports import read_report
+
+MAX_EVALUATIONS_PER_ROUND = 100
 
 
 def list_newest_models(
@@ -104,7 +110,16 @@ def build_model_card(
     spec = load_spec(artifacts, terms.spec_digest)
     history, results = evaluations.list_for_card(state.task, state.round, digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
-    unchecked = unit[AggregateRepository].list_unchecked(ancestors)
+    limits: dict[CardLimitation, bool] = {
+        "reports_unchecked": True,
+        "evaluated_by_admin": bool(results),
+        "no_clinical_validation": True,
+        "aggregates_unchecked": bool(unit[AggregateRepository].list_unchecked(ancestors)),
+        "no_differential_privacy": spec.privacy is None,
+        "reports_missing": any(each.rounds_accepted and each.report is None for each in networks),
+        "not_evaluated": not results,
+        "no_results_by_stratum": bool(results) and not any(each.strata for each in results),
+    }
     return ModelCardResponse(
         model=_model_views(
             unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
@@ -144,9 +159,7 @@ def build_model_card(
         if spec.privacy is None
         else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),
         privacy_spent=tuple(load_privacy_spent(unit, state.task)),
-        limits=tuple(
-            _limits(networks, results, is_private=spec.privacy is not None, is_checked=not unchecked)
-        ),
+        limits=tuple(limit for limit, applies in limits.items() if applies),
     )
 
 
@@ -192,27 +205,6 @@ def _contributors(
         )
 
 
-def _limits(
-    networks: Sequence[ContributorResponse],
-    results: Sequence[ResultsResponse],
-    *,
-    is_private: bool,
-    is_checked: bool,
-) -> Iterator[CardLimitation]:
-    yield "reports_unchecked"
-    if results:
-        yield "evaluated_by_admin"
-    yield "no_clinical_validation"
-    if not is_checked:
-        yield "aggregates_unchecked"
-    if not is_private:
-        yield "no_differential_privacy"
-    if any(each.rounds_accepted and each.report is None for each in networks):
-        yield "reports_missing"
-    if not any(each.strata for each in results):
-        yield "no_results_by_stratum" if results else "not_evaluated"
-
-
 def _model_views(
     unit: UnitOfWork, states: Sequence[RoundState], evaluations: dict[str, EvaluationResponse] | None = None
 ) -> list[ModelResponse]:
@@ -237,3 +229,32 @@ def _model_views(
         )
         for state in states
     ]
+
+
+@dataclass(frozen=True)
+class EvaluationService:
+    """Records evaluations and publishes an event for each."""
+
+    database: Database
+    clock: Clock
+
+    def record(self, record: EvaluationRecord) -> EvaluationRecord:
+        """Store a round's evaluation, replacing an earlier one with the same name, and emit an event.
+
+        Raises:
+            NotFoundError: The task or round does not exist.
+            ConflictError: The round already has the maximum number of evaluations.
+        """
+        with self.database.write() as unit:
+            require_task(unit, record.task)
+            if record.round != 0:
+                require_round(unit, record.task, record.round)
+            in_round = EvaluationRecord.task == record.task, EvaluationRecord.round == record.round
+            others = unit.count(EvaluationRecord, *in_round, EvaluationRecord.name != record.name)
+            if others >= MAX_EVALUATIONS_PER_ROUND:
+                raise ConflictError(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")
+            unit.merge(record)
+            facts = {name: getattr(record, name) for name in ("name", "correct", "records")}
+            announcement = Announcement("evaluation.recorded", record.task, record.round, facts=facts)
+            unit[StreamRepository].append(announcement, self.clock.now_unix_s())
+        return record

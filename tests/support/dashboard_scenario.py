@@ -37,7 +37,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.sessions import SESSION_S, SessionService
-from orchestrator.models.evaluations import EvaluationService
+from orchestrator.models.service import EvaluationService
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.options import AppOptions
 from orchestrator.tasks.queries import SpecRepository

@@ -16,7 +16,7 @@ from orchestrator.governance.members import policies
 from orchestrator.identity import tokens
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.models import evaluations
+from orchestrator.models import service as models
 from orchestrator.options import AppOptions
 from orchestrator.web.idempotency import service as idempotency
 from orchestrator.webhooks import service as webhooks
@@ -137,7 +137,7 @@ def test_policy_versions_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_evaluations_per_round_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(evaluations, "MAX_EVALUATIONS_PER_ROUND", FEW)
+    monkeypatch.setattr(models, "MAX_EVALUATIONS_PER_ROUND", FEW)
     rig.execute_create_task()
     rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     body = {"digest": sha256_digest(INITIAL_ADAPTER), "records": 10, "correct": 5, "loss_nats": 1.0}
