@@ -3,7 +3,7 @@
 Routes are in `pages/`, Jinja templates in `templates/`, and translated messages in `texts/`.
 """
 
-from orchestrator.dashboard import live, sign_in, single_sign_on, static_files
+from orchestrator.dashboard import sign_in, single_sign_on, static_files
 from orchestrator.dashboard.pages import (
     audit,
     council,
@@ -19,4 +19,4 @@ from orchestrator.dashboard.pages import (
 
 # `drafting` must precede `tasks`, or /tasks/new would match /tasks/{task}.
 _PAGES = (overview, networks, drafting, tasks, rounds, models, withdrawals, council, audit, settings)
-ROUTERS = tuple(each.router for each in (static_files, sign_in, single_sign_on, live, *_PAGES))
+ROUTERS = tuple(each.router for each in (static_files, sign_in, single_sign_on, *_PAGES))

@@ -27,7 +27,7 @@ from contracts.api.council import GovernanceActionResponse
 from contracts.api.enrolment import EnrolmentDecisionResponse
 from contracts.api.nodes import NodeResponse
 from contracts.errors import ProtocolError
-from orchestrator.dashboard.html_route import Problem
+from orchestrator.dashboard.html_route import HtmlRoute, Problem
 from orchestrator.dashboard.rendering import render
 from orchestrator.reports.consortium import Consortium
 from orchestrator.web.access import permissions
@@ -156,12 +156,12 @@ PageContextDep = Annotated[PageContext, Depends(_build_context)]
 """Dependency that requires a session with permission for the route's operation."""
 
 
-def form_route(router: APIRouter, path: str, operation: str) -> Callable[[Route], Route]:
-    """Return a decorator that registers one endpoint for both GET and POST.
+class PageRouter(APIRouter):
+    """A router for pages, which respond with HTML and are not part of the OpenAPI schema."""
 
-    Args:
-        router: The router to add the route to.
-        path: The form's URL path.
-        operation: Id of the equivalent API operation, for permissions and the audit log.
-    """
-    return router.api_route(path, methods=["GET", "POST"], name=operation)
+    def __init__(self, prefix: str = "") -> None:
+        super().__init__(prefix=prefix, route_class=HtmlRoute, include_in_schema=False)
+
+    def form(self, path: str, operation: str) -> Callable[[Route], Route]:
+        """Register one endpoint for GET and POST, with the permissions and audit name of an API operation."""
+        return self.api_route(path, methods=["GET", "POST"], name=operation)

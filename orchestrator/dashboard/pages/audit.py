@@ -3,7 +3,7 @@
 from datetime import UTC, date, datetime, time
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
 from pydantic import BaseModel, BeforeValidator, Field
 
@@ -13,13 +13,12 @@ from orchestrator.audit.export import MEDIA_TYPE, stream_log
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
-from orchestrator.dashboard.context import PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContextDep, PageRouter
 from orchestrator.dashboard.rendering import get_request_translator
 from orchestrator.reports.routes import stream_download
 from orchestrator.web.bodies import NoNullBytes
 
-router = APIRouter(prefix="/audit", route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter("/audit")
 
 _ROWS = 50
 _Text = Annotated[str, Field(max_length=200), NoNullBytes]
@@ -63,7 +62,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
         return ctx.render("audit", consortium=consortium, page=page, state=state)
 
 
-@form_route(router, "/check", "verify_audit_log")
+@router.form("/check", "verify_audit_log")
 def verify_again(ctx: PageContextDep) -> Response:
     """Make the worker check the audit log's integrity again from the first entry."""
     return ctx.confirm("check", "/audit", ctx.services[AuditSelfCheck].restart)

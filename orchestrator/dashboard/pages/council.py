@@ -2,18 +2,17 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
 
 from collegium.web.errors import UnprocessableError
 from contracts.protocol.governance_actions import GovernanceActionFile
-from orchestrator.dashboard.context import Outcome, PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import Outcome, PageContextDep, PageRouter
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.reports.alerts import build_signature_alerts
 
-router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter("/council")
 
 _ROWS = 25
 
@@ -50,7 +49,7 @@ def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
     )
 
 
-@form_route(router, "/{digest}/signatures", "submit_action")
+@router.form("/{digest}/signatures", "submit_action")
 def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Add the signatures from an uploaded action file."""
 
@@ -63,7 +62,7 @@ def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
     return ctx.handle_form("council/submit", submit, back=f"/council/{digest}")
 
 
-@form_route(router, "/{digest}/discard", "discard_action")
+@router.form("/{digest}/discard", "discard_action")
 def discard(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Discard a governance action that has not been executed."""
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
 from pydantic import TypeAdapter
 
@@ -12,13 +12,12 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
 from contracts.task.tags import get_tags
-from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.governance.drafts.rules import InvalidDraftError, list_unused_fields, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 
-router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter()
 
 STEPS = {
     "model": ("name", "purpose", "task_template"),
@@ -49,7 +48,7 @@ _MALFORMED = "the submitted task draft is malformed; reload the page and start a
 _LISTS = ("labels", "strata", "requested_nodes")
 
 
-@form_route(router, "/tasks/new", "draft_task")
+@router.form("/tasks/new", "draft_task")
 def draft_task(
     ctx: PageContextDep,
     like: Annotated[int | None, Query(ge=1, lt=1 << 63)] = None,

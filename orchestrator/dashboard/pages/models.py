@@ -2,20 +2,19 @@
 
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
 
 from contracts.digests import Digest
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.dashboard.context import PageContextDep
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContextDep, PageRouter
 from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath
 from orchestrator.models.service import build_model_card, compare_models, list_newest_models, load_models
 from orchestrator.reports.routes import stream_download
 
-router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter()
 
 _ROWS = 25
 _Number = Annotated[int, Query(ge=0, lt=1 << 32)]

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
 from sqlalchemy import func, select
 
@@ -11,8 +11,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.dashboard.context import Outcome, PageContext, PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import Outcome, PageContext, PageContextDep, PageRouter
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -23,7 +22,7 @@ from orchestrator.options import AppOptions
 from orchestrator.reports.alerts import find_network_problems
 from orchestrator.web.paths import NodeInPath
 
-router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter()
 
 _RESULTS = 10
 
@@ -50,7 +49,7 @@ def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100
         )
 
 
-@form_route(router, "/networks/invite", "invite_network")
+@router.form("/networks/invite", "invite_network")
 def invite(ctx: PageContextDep) -> Response:
     """Create an invite file that lets one network enrol."""
     options = ctx.services[AppOptions]
@@ -99,7 +98,7 @@ def show_network(node: NodeInPath, ctx: PageContextDep) -> Response:
         )
 
 
-@form_route(router, "/networks/{node}/dismiss", "end_enrolment")
+@router.form("/networks/{node}/dismiss", "end_enrolment")
 def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
     """Draft a governance action that removes a network from the consortium; end its enrolment, if any."""
     with ctx.read_consortium() as consortium:
@@ -140,7 +139,7 @@ def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     )
 
 
-@form_route(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
+@router.form("/enrolments/{enrolment}/refusal", "refuse_enrolment")
 def refuse(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     """Refuse a network's request to join the consortium, with a reason."""
     service = ctx.services[EnrolmentService]

@@ -1,9 +1,12 @@
-"""The overview and ledger pages."""
+"""The overview and ledger pages, and the event stream that tells open pages to refresh."""
 
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
+from starlette.concurrency import run_in_threadpool
 
 from collegium.web.errors import UnavailableError
 from collegium.web.keyset import NEWEST
@@ -11,14 +14,15 @@ from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.dashboard.assets import missing_vendor_files
-from orchestrator.dashboard.context import PageContextDep
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContextDep, PageRouter
 from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
+from orchestrator.events.feed import Batch, EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.reports.alerts import build_overview
 from orchestrator.rounds.responses import build_fault_response
+from orchestrator.web.closing_stream import ClosingStream
 
-router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter()
 
 _EVENTS, _ROWS = 9, 25
 _ACTIVITY_EVENTS = (
@@ -76,3 +80,24 @@ def show_ledger(
             faults=[build_fault_response(unit, each) for each in consortium.chain.newest_faults(_ROWS)],
             intents=intents.map(lambda intent: (build_intent_response(intent), intent.changed_unix_s)),
         )
+
+
+@router.get("/stream", name="follow_events")
+async def follow(ctx: PageContextDep) -> Response:
+    """Stream a server-sent event whenever the hub has new events, so that open pages can refresh.
+
+    Messages carry no data: the browser fetches the page again. Pages therefore have a single rendering
+    path, and an interrupted stream loses nothing.
+    """
+    feed = ctx.services[EventFeed]
+    batches = feed.follow(await run_in_threadpool(feed.last_event_id), ctx.session)
+    return ClosingStream(stream_changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")
+
+
+async def stream_changes(batches: AsyncGenerator[Batch]) -> AsyncGenerator[str]:
+    """Yield one SSE message per batch of events, until the session ends or the client disconnects."""
+    async with aclosing(batches):
+        await anext(batches)
+        yield "retry: 2000\n: open\n\n"
+        async for events in batches:
+            yield "data: changed\n\n" if events else ": heartbeat\n\n"

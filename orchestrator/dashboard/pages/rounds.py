@@ -2,7 +2,6 @@
 
 from typing import Literal
 
-from fastapi import APIRouter
 from fastapi.responses import Response
 
 from collegium.web.errors import NotFoundError
@@ -10,8 +9,7 @@ from contracts.protocol.governance_actions import VoidRound, Waive
 from contracts.protocol.settlement import Fault
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
-from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.dashboard.pages.tasks import load_spec_context
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
@@ -23,9 +21,7 @@ from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_fault_response, build_round_responses
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 
-router = APIRouter(
-    prefix="/tasks/{task}/rounds/{round_number}", route_class=HtmlRoute, include_in_schema=False
-)
+router = PageRouter("/tasks/{task}/rounds/{round_number}")
 
 _MAX_EVENTS, _MAX_FAULTS = 400, 100
 _SUBMISSION_EVENTS = ("round.proposed", "round.committed", "round.attested")
@@ -57,7 +53,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
         )
 
 
-@form_route(router, "/void", "draft_action")
+@router.form("/void", "draft_action")
 def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
     """Draft a governance action that discards the model and the points of a round."""
     return _draft_action(ctx, "void", VoidRound(task=task, round=round_number), round=round_number)
@@ -87,19 +83,19 @@ def show_fault(
         )
 
 
-@form_route(router, "/faults/{node}/waiver", "draft_action")
+@router.form("/faults/{node}/waiver", "draft_action")
 def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
     """Draft a governance action that waives a network's fine for its failure in a round."""
     return _draft_action(ctx, "waive", Waive(task=task, round=round_number, node=node), name=_name(ctx, node))
 
 
-@form_route(router, "/faults/{node}/ruling", "uphold_fault")
+@router.form("/faults/{node}/ruling", "uphold_fault")
 def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
     """Record why the admin does not excuse a network's failure in a round, such as a missed vote."""
     return _comment(ctx, "upheld", (task, round_number, node))
 
 
-@form_route(router, "/faults/{node}/explanation", "explain_fault")
+@router.form("/faults/{node}/explanation", "explain_fault")
 def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
     """Record a network's explanation of its failure in a round, such as a missed vote."""
     return _comment(ctx, "explained", (task, round_number, node))

@@ -3,13 +3,12 @@
 from typing import Annotated
 from urllib.parse import urljoin
 
-from fastapi import APIRouter, Path, Query
+from fastapi import Path, Query
 from fastapi.responses import JSONResponse, Response
 from sqlalchemy import func, select
 
 from contracts.api.identity import TokenSecretResponse, UserResponse
-from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.dashboard.sign_in import get_passkey_service
 from orchestrator.identity.tables import UserRecord
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
@@ -19,7 +18,7 @@ from orchestrator.web.access.permissions import require_recent_sign_in
 from orchestrator.webhooks.routes import WebhookRequest
 from orchestrator.webhooks.service import WebhookService
 
-router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter()
 
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 After = Annotated[int, Query(ge=0, lt=1 << 63)]
@@ -39,7 +38,7 @@ def show_users(ctx: PageContextDep, after: After = 0) -> Response:
         return ctx.render("settings/users", consortium=consortium, page=page, groups=groups, counts=counts)
 
 
-@form_route(router, _USERS + "/new", "create_user")
+@router.form(_USERS + "/new", "create_user")
 def create_user(ctx: PageContextDep) -> Response:
     """Show the new-user form; on POST, add the user and show their one-time sign-in link.
 
@@ -56,7 +55,7 @@ def create_user(ctx: PageContextDep) -> Response:
     return ctx.handle_form("settings/new_user", add, members=ctx.list_members())
 
 
-@form_route(router, _USERS + "/{user}/link", "create_user_link")
+@router.form(_USERS + "/{user}/link", "create_user_link")
 def create_user_link(user: Number, ctx: PageContextDep) -> Response:
     """Create a new sign-in link, for example for a user who has lost a passkey."""
     _require_fresh(ctx)
@@ -64,7 +63,7 @@ def create_user_link(user: Number, ctx: PageContextDep) -> Response:
     return ctx.confirm("link", _USERS, lambda: _link_page(ctx, found), name=found.name)
 
 
-@form_route(router, _USERS + "/{user}/removal", "delete_user")
+@router.form(_USERS + "/{user}/removal", "delete_user")
 def delete_user(user: Number, ctx: PageContextDep) -> Response:
     """Ask for confirmation on GET; on POST, remove the user and revoke their credentials."""
     users = ctx.services[UserService]
@@ -73,7 +72,7 @@ def delete_user(user: Number, ctx: PageContextDep) -> Response:
     )
 
 
-@form_route(router, _USERS + "/{user}/passkeys/{passkey}/removal", "remove_passkey")
+@router.form(_USERS + "/{user}/passkeys/{passkey}/removal", "remove_passkey")
 def remove_passkey(user: Number, passkey: Number, ctx: PageContextDep) -> Response:
     """Remove a passkey. Users may remove their own; admins may remove anyone's."""
     users, back = ctx.services[UserService], "/account" if ctx.session.user == user else _USERS
@@ -112,7 +111,7 @@ def show_tokens(ctx: PageContextDep, after: After = 0) -> Response:
         return ctx.render("settings/tokens", consortium=consortium, page=page)
 
 
-@form_route(router, _TOKENS + "/new", "create_token")
+@router.form(_TOKENS + "/new", "create_token")
 def create_token(ctx: PageContextDep) -> Response:
     """Show the new-token form; on POST, create an API token and show its secret once.
 
@@ -129,7 +128,7 @@ def create_token(ctx: PageContextDep) -> Response:
     return ctx.handle_form("settings/new_token", make, members=ctx.list_members())
 
 
-@form_route(router, _TOKENS + "/{token}/rotation", "rotate_token")
+@router.form(_TOKENS + "/{token}/rotation", "rotate_token")
 def rotate_token(token: Number, ctx: PageContextDep) -> Response:
     """Replace an API token's secret and show the new one once."""
     _require_fresh(ctx)
@@ -138,7 +137,7 @@ def rotate_token(token: Number, ctx: PageContextDep) -> Response:
     )
 
 
-@form_route(router, _TOKENS + "/{token}/removal", "revoke_token")
+@router.form(_TOKENS + "/{token}/removal", "revoke_token")
 def revoke_token(token: Number, ctx: PageContextDep) -> Response:
     """Revoke an API token immediately."""
     return ctx.confirm("revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token))
@@ -152,7 +151,7 @@ def show_webhooks(ctx: PageContextDep) -> Response:
         return ctx.render("settings/webhooks", consortium=consortium, webhooks=webhooks)
 
 
-@form_route(router, _WEBHOOKS + "/new", "create_webhook")
+@router.form(_WEBHOOKS + "/new", "create_webhook")
 def create_webhook(ctx: PageContextDep) -> Response:
     """Create a webhook and show its signing secret once."""
 
@@ -164,7 +163,7 @@ def create_webhook(ctx: PageContextDep) -> Response:
     return ctx.handle_form("settings/new_webhook", make)
 
 
-@form_route(router, _WEBHOOKS + "/{webhook}/test", "send_test_event")
+@router.form(_WEBHOOKS + "/{webhook}/test", "send_test_event")
 def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
     """Send a test event to a webhook."""
     return ctx.confirm(
@@ -172,7 +171,7 @@ def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
     )
 
 
-@form_route(router, _WEBHOOKS + "/{webhook}/removal", "delete_webhook")
+@router.form(_WEBHOOKS + "/{webhook}/removal", "delete_webhook")
 def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
     """Remove a webhook and discard its pending deliveries."""
     return ctx.confirm(

@@ -3,14 +3,13 @@
 from collections.abc import Sequence
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from fastapi.responses import Response
 
 from collegium.web.errors import ApiError
 from collegium.web.keyset import NEWEST
 from contracts.api.models import EvaluationResponse
 from contracts.api.tasks import TaskResponse
-from contracts.audit.evidence import MEDIA_TYPE
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.task import TaskSpec
@@ -18,18 +17,16 @@ from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_task
-from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.options import AppOptions
+from orchestrator.reports import routes as reports
 from orchestrator.reports.consortium import Consortium
-from orchestrator.reports.evidence import EvidenceService
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import load_progress
-from orchestrator.reports.routes import stream_download
 from orchestrator.rounds.absences import build_absences, load_absence_notes
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.communication import load_communication
@@ -37,7 +34,7 @@ from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath
 
-router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter()
 
 Before = Annotated[int, Query(ge=2, lt=1 << 63)]
 _ROWS = 20
@@ -93,25 +90,25 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
         )
 
 
-@form_route(router, "/tasks/{task}/pause", "pause_task")
+@router.form("/tasks/{task}/pause", "pause_task")
 def pause(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Draft a governance action that pauses the task."""
     return _draft_action(ctx, Pause(task=task))
 
 
-@form_route(router, "/tasks/{task}/unpause", "unpause_task")
+@router.form("/tasks/{task}/unpause", "unpause_task")
 def unpause(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Draft a governance action that unpauses the task."""
     return _draft_action(ctx, Unpause(task=task))
 
 
-@form_route(router, "/tasks/{task}/cancel", "cancel_task")
+@router.form("/tasks/{task}/cancel", "cancel_task")
 def cancel(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Draft a governance action that cancels the task."""
     return _draft_action(ctx, Cancel(task=task))
 
 
-@form_route(router, "/tasks/{task}/approval", "decline_task")
+@router.form("/tasks/{task}/approval", "decline_task")
 def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Show a network's operator a task, with a form to decline it. Approving is done in the CLI."""
     node = ctx.session.node
@@ -150,8 +147,7 @@ def show_processing_record(task: TaskInPath, ctx: PageContextDep) -> Response:
 @router.get("/tasks/{task}/evidence.zip", name="export_evidence")
 def export_evidence(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Download the evidence bundle for `collegium verify --bundle`."""
-    chunks = ctx.services[EvidenceService].bundle(task)
-    return stream_download(ctx.request, ctx.session, chunks, f"evidence-task-{task}.zip", MEDIA_TYPE)
+    return reports.export_evidence(task, ctx.request, ctx.services, ctx.session)
 
 
 def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:

@@ -2,20 +2,19 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter, Path
+from fastapi import Path
 from fastapi.responses import Response
 
-from orchestrator.dashboard.context import PageContextDep, form_route
-from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.context import PageContextDep, PageRouter
 from orchestrator.governance.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
 from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal
 
-router = APIRouter(prefix="/withdrawals", route_class=HtmlRoute, include_in_schema=False)
+router = PageRouter("/withdrawals")
 
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 
-@form_route(router, "/new", "report_withdrawal")
+@router.form("/new", "report_withdrawal")
 def report_withdrawal(ctx: PageContextDep) -> Response:
     """Report a patient's withdrawal of consent, with the values from `collegium hospital withdraw`."""
     node = ctx.session.node
@@ -39,7 +38,7 @@ def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
         return ctx.render("withdrawals/withdrawal", consortium=consortium, withdrawal=found)
 
 
-@form_route(router, "/{number}/remedy", "record_remedy")
+@router.form("/{number}/remedy", "record_remedy")
 def record_remedy(number: Number, ctx: PageContextDep) -> Response:
     """Record how the consortium responded to a patient's withdrawal of consent."""
 

@@ -21,7 +21,8 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S
 from orchestrator import dashboard
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.dashboard import assets, live
+from orchestrator.dashboard import assets
+from orchestrator.dashboard.pages.overview import stream_changes
 from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, get_translator, negotiate_language
 from orchestrator.database.tables import AlertRecord
 from orchestrator.events.feed import EventFeed
@@ -490,7 +491,7 @@ def test_the_stream_tells_of_a_burst_once_and_ends_with_the_session(
     async def follow() -> list[str]:
         reader = Principal("reader", "auditor", 1 << 40, token=1)
         feed = EventFeed(scenario.database, lambda principals: principals if is_allowed else ())
-        lines = live.stream_changes(feed.follow(0, reader))
+        lines = stream_changes(feed.follow(0, reader))
         assert "retry:" in await anext(lines)
         async with asyncio.timeout(30):
             return [line for line in [await anext(lines, "")] if line]
