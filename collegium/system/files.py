@@ -9,6 +9,7 @@ to a descriptor that the caller opens, because callers lock folders and data fil
 import fcntl
 import os
 import secrets
+import shutil
 import stat
 import time
 from collections.abc import Iterator
@@ -77,6 +78,18 @@ def atomic_write(path: Path, data: bytes | memoryview, *, is_private: bool = Fal
 def partial_path(path: Path) -> Path:
     """Return a random temporary path in the same folder as ``path``."""
     return path.with_name(f"{PARTIAL_PREFIX}{secrets.token_hex(8)}")
+
+
+@contextmanager
+def staging_folder(folder: Path) -> Iterator[Path]:
+    """Yield a private sibling of ``folder`` that can be renamed into place, and remove it otherwise."""
+    staging = folder.with_name(PARTIAL_PREFIX + folder.name).absolute()
+    shutil.rmtree(staging, ignore_errors=True)  # left by a killed process
+    staging.mkdir(mode=0o700, parents=True)
+    try:
+        yield staging
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
 
 
 def sync_folder(folder: Path) -> None:

@@ -1,6 +1,5 @@
 """``collegium hub backup``: copy a running hub's data to one folder and its keys to another."""
 
-import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +9,7 @@ from typing import Literal
 from pydantic import BaseModel, ValidationError
 
 from collegium.cli.output import bad_input
-from collegium.system.files import PARTIAL_PREFIX, sync_folder
+from collegium.system.files import staging_folder, sync_folder
 from collegium.system.privileges import Account, acting_as, create_folders, require_root_only
 from collegium.web.errors import NotFoundError
 from contracts.digests import file_digest
@@ -176,13 +175,8 @@ def require_new_folder(out: Path) -> None:
 def _atomic_folder(out: Path) -> Iterator[Path]:
     """Yield a temporary folder that is durably renamed to ``out`` if the block succeeds."""
     require_new_folder(out)
-    folder = out.with_name(PARTIAL_PREFIX + out.name)
     create_folders(out.parent)
-    shutil.rmtree(folder, ignore_errors=True)  # left by a killed run
-    folder.mkdir(mode=0o700)
-    try:
+    with staging_folder(out) as folder:
         yield folder
         folder.rename(out)
-        sync_folder(out.parent)
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
+    sync_folder(out.parent)

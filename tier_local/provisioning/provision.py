@@ -30,10 +30,9 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict
 
-from collegium.system.files import atomic_write
+from collegium.system.files import atomic_write, staging_folder
 from collegium.system.warm_process import WarmProcess
 from tier_local.errors import InvalidInputError
-from tier_local.files import make_output_folder
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit, Role
 from tier_local.provisioning.members import edit_members, find_members_folder
@@ -91,7 +90,7 @@ def create_ca(folder: Path, network: str, server_host: str, server_port: int) ->
         "connection_security": "mtls",
         "server": {"host": server_host, "fed_learn_port": server_port, "admin_port": server_port},
     }
-    with _staging_folder(folder) as staging:
+    with staging_folder(folder) as staging:
         (staging / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
         options = ("--profile", staging / _PROFILE_FILE, "--valid-days", CA_VALIDITY_DAYS, "-o", staging)
         _run_nvflare(staging, "cert", "init", *options)
@@ -142,7 +141,7 @@ def create_request(kit: Path, network: str, name: str, role: Role, server_port: 
         participant["role"] = "lead"
     if role is Role.SERVER:
         participant |= {"fed_learn_port": server_port, "admin_port": server_port}
-    with _staging_folder(folder) as staging:
+    with staging_folder(folder) as staging:
         participant_file = staging / "participant.yaml"
         participant_file.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
         options = ("--participant", participant_file, "--out", staging, "--force")
@@ -237,7 +236,7 @@ def install_kit(kit_folder: Path, signed: bytes, ca_fingerprint: str) -> Kit:
         InvalidInputError: The file was signed by another CA, for another request, or for another role than
             the existing kit's.
     """
-    with _staging_folder(kit_folder / "startup") as scratch:
+    with staging_folder(kit_folder / "startup") as scratch:
         (scratch / _SIGNED_FILE).write_bytes(signed)
         staging = _run_nvflare(
             kit_folder / REQUEST_FOLDER,
@@ -297,20 +296,6 @@ def shared_nvflare_process() -> Iterator[None]:
 def build_admin_name(network: str) -> str:
     """Return the name in the NVFlare admin certificate with which a network's node submits jobs."""
     return f"node{NODE_NAME_MARKER}{_project_name(network).replace('_', '-')}.local"
-
-
-@contextmanager
-def _staging_folder(folder: Path) -> Iterator[Path]:
-    """Yield a private sibling of `folder` that can be renamed into place, and remove it otherwise."""
-    make_output_folder(folder.parent)
-    staging = folder.with_name(f".{folder.name}.new").absolute()
-    # Remove leftovers of a killed process.
-    shutil.rmtree(staging, ignore_errors=True)
-    staging.mkdir(mode=0o700)
-    try:
-        yield staging
-    finally:
-        shutil.rmtree(staging, ignore_errors=True)
 
 
 def _project_name(network: str) -> str:
