@@ -18,7 +18,7 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
 from collegium.machine.errors import translate_errors
-from collegium.system.privileges import become_owner, create_folders, find_owner, open_folder
+from collegium.system.privileges import Account, become_owner, create_folders, find_owner, open_folder
 from collegium.system.setup import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
 from contracts.sanitize import describe_validation_error
 
@@ -177,11 +177,7 @@ def owner_name(path: Path) -> str:
         # Not stat: it follows symlinks, and a link to one of root's folders would make the owner root.
         user = find_owner(path)
         return "root" if user is None else user.name
-    uid = path.stat().st_uid
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
+    return Account.lookup(path.stat().st_uid).name
 
 
 def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) -> _T:
