@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, JsonOption, bad_input, print_status
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, print_status
 from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import read_json_object
 from orchestrator.cli.models import format_template
 from orchestrator.cli.server import ConfigOption
 from orchestrator.cli.waiting import Wait, action_result
-from tier_local.cli.common import CacheOption, handle_errors
+from tier_local.cli.common import CacheOption, translate_local_errors
 from tier_local.files import DEFAULT_CACHE
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _TASK_HELP = "A draft, such as task.toml, or a folder that `submit --out` wrote."
 
-app, template_app = CommandGroup(), CommandGroup()
+app, template_app = CommandGroup(translate_local_errors), CommandGroup(translate_local_errors)
 
 
 @app.result_command("submit")
@@ -49,7 +49,6 @@ def submit(
     token_file: TokenFileOption = None,
     _config: ConfigOption = None,
     wait_s: Wait = None,
-    as_json: JsonOption = False,
 ) -> CommandResult:
     """Build a task, upload it, and ask the council to create it. Needs an admin token."""
     from contracts.protocol.terms import parse_term_assignments
@@ -59,7 +58,7 @@ def submit(
     changes |= {"rounds": rounds} if rounds else {}
     if (out or rounds) and task.is_dir():
         raise bad_input(f"{task} is already built; --out and --rounds need its draft", "bad_usage")
-    with handle_errors(as_json), TemporaryDirectory() as scratch:
+    with TemporaryDirectory() as scratch:
         built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
         if hub is not None:
             print_status(built.terms.describe_fault_tolerance())
@@ -91,10 +90,9 @@ def add_template(
         int | None, typer.Option(min=2, help="Maximum tokens per example. Default: 1024.")
     ] = None,
     model_cache: CacheOption = DEFAULT_CACHE,
-    as_json: JsonOption = False,
 ) -> CommandResult:
     """Add a base model as a template for tasks drafted in the dashboard. Needs an admin token."""
-    with handle_errors(as_json), TemporaryDirectory() as scratch:
+    with TemporaryDirectory() as scratch:
         if task and not (model or rank or max_tokens):
             built, _ = _read_or_build(task, model_cache, Path(scratch), {})
         elif model and not task:

@@ -77,20 +77,6 @@ def print_json(envelope: Mapping[str, object]) -> None:
     typer.echo(json.dumps(envelope))
 
 
-def print_result(data: Mapping[str, object], text: str, as_json: bool) -> None:
-    """Print a command's result on stdout.
-
-    Args:
-        data: The machine-readable result.
-        text: The human-readable result; nothing is printed if it is empty.
-        as_json: Whether to print `data` in a JSON envelope instead of `text`.
-    """
-    if as_json:
-        print_json({"ok": True, "data": data})
-    elif text:
-        typer.echo(text)
-
-
 def print_status(message: str) -> None:
     """Print a progress or diagnostic message on stderr."""
     typer.echo(message, err=True)
@@ -214,7 +200,10 @@ def result_command(
         with exit_on_error(translate_errors, as_json):
             dependencies = {name: _call(factory, values) for name, factory in factories.items()}
             result = _call(command, values | dependencies)
-        print_result(result.data, result.text, as_json)
+        if as_json:
+            print_json({"ok": True, "data": result.data})
+        elif result.text:
+            typer.echo(result.text)
 
     keywords = [option.replace(kind=Parameter.KEYWORD_ONLY) for option in options.values()]
     run.__signature__ = Signature(keywords)  # type: ignore[attr-defined]

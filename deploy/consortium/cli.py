@@ -6,11 +6,11 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, exit_on_error, print_result
+from collegium.cli.output import CommandGroup, CommandResult
 from contracts.protocol.terms import parse_term_assignments
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
-from tier_local.cli.common import CacheOption, TaskArgument, handle_errors
+from tier_local.cli.common import CacheOption, TaskArgument, translate_local_errors
 from tier_local.data.layout import parse_assignments
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
@@ -18,11 +18,10 @@ from tier_local.tasks.task import Task
 
 _PARTITION, _RULES = "Partition", "Rules and attacks"
 
-app = typer.Typer(add_completion=False)
+app = CommandGroup(translate_local_errors)
 
 
-@app.command()
-@exit_on_error()
+@app.result_command("simulate")
 def simulate(
     task: TaskArgument,
     data: Annotated[list[Path], typer.Argument(help="Data files, or a tree of NETWORK/HOSPITAL folders.")],
@@ -82,33 +81,31 @@ def simulate(
     threads: Annotated[
         int | None, typer.Option(help="CPU threads. Default: all cores; 1 if deployed.")
     ] = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Train a task in a consortium on this machine, under real hospital policies and the default terms."""
-    with handle_errors(as_json):
-        columns = parse_assignments(column, "--column")
-        if columns.keys() - {"site", "network"} or not all(columns.values()):
-            raise InvalidInputError("--column: expected site=NAME or network=NAME; the task names the others")
-        run = simulation.simulate(
-            Task.load(task, model_cache),
-            data[0] if len(data) == 1 else data,
-            site_column=columns.get("site"),
-            network_column=columns.get("network"),
-            networks=networks,
-            hospitals=hospitals,
-            skew=skew,
-            alpha=alpha,
-            rounds=rounds,
-            seed=seed,
-            baselines=baselines,
-            personalize=personalize,
-            terms=parse_term_assignments(term or ()),
-            policy=dict(map(_parse_policy_change, policy or ())),
-            malicious=malicious or (),
-            deployed=deployed,
-            out=out,
-            threads=threads,
-        )
+    columns = parse_assignments(column, "--column")
+    if columns.keys() - {"site", "network"} or not all(columns.values()):
+        raise InvalidInputError("--column: expected site=NAME or network=NAME; the task names the others")
+    run = simulation.simulate(
+        Task.load(task, model_cache),
+        data[0] if len(data) == 1 else data,
+        site_column=columns.get("site"),
+        network_column=columns.get("network"),
+        networks=networks,
+        hospitals=hospitals,
+        skew=skew,
+        alpha=alpha,
+        rounds=rounds,
+        seed=seed,
+        baselines=baselines,
+        personalize=personalize,
+        terms=parse_term_assignments(term or ()),
+        policy=dict(map(_parse_policy_change, policy or ())),
+        malicious=malicious or (),
+        deployed=deployed,
+        out=out,
+        threads=threads,
+    )
     comparisons = {name: each.read_comparison() for name, each in run.hospitals.items()}
     report = {
         "folder": str(run.folder),
@@ -125,7 +122,7 @@ def simulate(
         f"a proposal has {report['proposal_bytes']:,} bytes",
         f"wrote {run.folder}; to compare its models, run: collegium evaluate {run.folder} TEST_DATA{cache}",
     ]
-    print_result(report, "\n".join(lines), as_json)
+    return CommandResult(report, "\n".join(lines))
 
 
 def _parse_policy_change(assignment: str) -> tuple[str, object]:

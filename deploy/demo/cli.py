@@ -19,7 +19,7 @@ from collegium.system.files import try_lock
 from collegium.system.supervisor import SignalWaiter
 from deploy.consortium.layout import RunLayout, require_anvil
 from deploy.demo.profile import PROFILES, Profile, ProfileName
-from tier_local.cli.common import handle_errors
+from tier_local.cli.common import translate_local_errors
 
 if TYPE_CHECKING:
     from deploy.consortium.deployed.hub import LocalHub
@@ -181,7 +181,7 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
     from deploy.demo.report import print_report
     from deploy.demo.run import DemoRun
 
-    with handle_errors(as_json=False), new_run_folder(folder) as layout, _managed_processes():
+    with translate_local_errors(), new_run_folder(folder) as layout, _managed_processes():
         run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
         with closing(run.hub):
             report = run.run()

@@ -7,8 +7,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import fail
+from collegium.cli.output import CommandError
 from tier_local.errors import InnerRoundError, is_out_of_memory
 from tier_local.files import USER_CACHE
 from tier_local.rules import REDUCE_MEMORY_HINT
@@ -35,16 +34,13 @@ CacheOption = Annotated[
 
 
 @contextmanager
-def handle_errors(as_json: bool) -> Iterator[None]:
-    """Turn an `InnerRoundError` or out-of-memory error in the block into a message and a nonzero exit.
-
-    The message is printed as JSON if `as_json` is set. Other exceptions propagate.
-    """
+def translate_local_errors() -> Iterator[None]:
+    """Re-raise an `InnerRoundError` or an out-of-memory error as `CommandError`."""
     try:
         yield
     except InnerRoundError as error:
-        fail(error.exit_code, str(error), as_json)
+        raise CommandError(str(error), exit_code=error.exit_code) from error
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):
             raise
-        fail(ExitCode.FAILED, f"out of memory; {REDUCE_MEMORY_HINT}", as_json)
+        raise CommandError(f"out of memory; {REDUCE_MEMORY_HINT}") from error

@@ -5,15 +5,15 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
-from tier_local.cli.common import CacheOption, handle_errors
+from collegium.cli.output import CommandGroup, CommandResult
+from tier_local.cli.common import CacheOption, translate_local_errors
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
 
-model_app = typer.Typer(name="model", help="Manage the local cache of base models.", no_args_is_help=True)
+model_app = CommandGroup(translate_local_errors, name="model", help="Manage the local cache of base models.")
 
 
-@model_app.command()
+@model_app.result_command("add")
 def add(
     source: Annotated[
         str, typer.Argument(help="A Hugging Face name, package:NAME, or folder:NAME with --path.")
@@ -22,27 +22,25 @@ def add(
     path: Annotated[
         Path | None, typer.Option(help="For folder:NAME: a folder written by save_pretrained.")
     ] = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Add a base model to the cache and print the digest by which tasks refer to it."""
     from tier_local.models import model_cache as models
 
-    with handle_errors(as_json):
-        model = models.parse_model_name(source, model_cache)
-        if (model.kind == "folder") != (path is not None):
-            raise InvalidInputError("--path is required for folder:NAME, and not allowed for other sources")
-        digest = models.add(model, model_cache, path)
+    model = models.parse_model_name(source, model_cache)
+    if (model.kind == "folder") != (path is not None):
+        raise InvalidInputError("--path is required for folder:NAME, and not allowed for other sources")
+    digest = models.add(model, model_cache, path)
     folder = models.model_path(digest, model_cache)
-    print_result(
-        {"digest": digest, "folder": str(folder)}, f"{model} is in {folder}\ndigest {digest}", as_json
+    return CommandResult(
+        {"digest": digest, "folder": str(folder)}, f"{model} is in {folder}\ndigest {digest}"
     )
 
 
-@model_app.command(name="list")
-def list_models(model_cache: CacheOption = DEFAULT_CACHE, as_json: JsonOption = False) -> None:
+@model_app.result_command("list")
+def list_models(model_cache: CacheOption = DEFAULT_CACHE) -> CommandResult:
     """List the cached base models."""
     from tier_local.models.model_cache import read_known_sources
 
     known = read_known_sources(model_cache)
     lines = [f"{source} {digest}" for source, digest in sorted(known.items())]
-    print_result({"models": known}, "\n".join(lines) or f"no base models in {model_cache}", as_json)
+    return CommandResult({"models": known}, "\n".join(lines) or f"no base models in {model_cache}")

@@ -14,20 +14,20 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from pydantic_core import to_json
 
-from collegium.cli.output import JsonOption, print_result, print_status
+from collegium.cli.output import CommandGroup, CommandResult, exit_on_error, print_status
 from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
-from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, handle_errors
+from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, translate_local_errors
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
 
 if TYPE_CHECKING:
     from tier_local.run import Run
 
-evaluate_app = typer.Typer(add_completion=False)
-predict_app = typer.Typer(add_completion=False)
-chat_app = typer.Typer(add_completion=False)
-export_app = typer.Typer(add_completion=False)
+evaluate_app = CommandGroup(translate_local_errors)
+predict_app = CommandGroup(translate_local_errors)
+chat_app = CommandGroup()
+export_app = CommandGroup(translate_local_errors)
 
 _LIBRARY_ENVIRONMENT = {
     # Keep libraries from contacting the Hugging Face Hub.
@@ -49,7 +49,7 @@ ThreadsOption = Annotated[
 ]
 
 
-@evaluate_app.command()
+@evaluate_app.result_command("evaluate")
 def evaluate(
     run: RunArgument,
     data: Annotated[Path, typer.Argument(help="Records of patients who were not in the training data.")],
@@ -76,33 +76,31 @@ def evaluate(
     ] = 0,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Compare a run's models on test records, with 95% confidence intervals that resample patients."""
     from tier_local.cli.jobs import parse_named_files
     from tier_local.data.layout import parse_assignments
 
-    with handle_errors(as_json):
-        if plot is None:
-            plot = run / "evaluation.png" if os.access(run, os.W_OK) else None
-        elif plot.suffix not in (".png", ".svg", ".pdf") or not os.access(plot.parent, os.W_OK):
-            raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in a writable folder")
-        evaluation = _load_run(run, model_cache, threads).evaluate(
-            data,
-            columns=parse_assignments(column or (), "--column"),
-            compare=parse_named_files(compare or (), "--compare", reserved=()),
-            medical_set=medical_set,
-            limit=limit,
-            num_generated=num_generated,
-            num_samples=num_samples,
-        )
-        evaluation.plot(plot)
+    if plot is None:
+        plot = run / "evaluation.png" if os.access(run, os.W_OK) else None
+    elif plot.suffix not in (".png", ".svg", ".pdf") or not os.access(plot.parent, os.W_OK):
+        raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in a writable folder")
+    evaluation = _load_run(run, model_cache, threads).evaluate(
+        data,
+        columns=parse_assignments(column or (), "--column"),
+        compare=parse_named_files(compare or (), "--compare", reserved=()),
+        medical_set=medical_set,
+        limit=limit,
+        num_generated=num_generated,
+        num_samples=num_samples,
+    )
+    evaluation.plot(plot)
     print_status(f"wrote the plot {plot}" if plot else f"{run} is read-only; for a plot, pass --plot FILE")
     # Round-trip through JSON text, which turns NaN and infinity into null.
-    print_result(json.loads(evaluation.model_dump_json()), str(evaluation), as_json)
+    return CommandResult(json.loads(evaluation.model_dump_json()), str(evaluation))
 
 
-@predict_app.command()
+@predict_app.result_command("predict")
 def predict(
     run: RunArgument,
     data: DataArgument,
@@ -113,26 +111,24 @@ def predict(
     column: ColumnOption = None,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Apply a trained model to new records, and write one CSV row for each."""
     from tier_local.data.layout import parse_assignments
 
-    with handle_errors(as_json):
-        if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
-            raise InvalidInputError(f"--out {out}: name a new file in a writable folder")
-        columns = parse_assignments(column, "--column")
-        rows = _load_run(run, model_cache, threads).predict(data, columns=columns, adapter=adapter)
+    if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
+        raise InvalidInputError(f"--out {out}: name a new file in a writable folder")
+    columns = parse_assignments(column, "--column")
+    rows = _load_run(run, model_cache, threads).predict(data, columns=columns, adapter=adapter)
     if out is None:
         result = json.loads(to_json({"predictions": rows}, inf_nan_mode="null"))
-        print_result(result, sanitize_text(_format_csv(rows).removesuffix("\n")), as_json)
-        return
+        return CommandResult(result, sanitize_text(_format_csv(rows).removesuffix("\n")))
     with atomic_writer(out, is_private=True) as file:
         file.write(_format_csv(rows).encode())
-    print_result({"file": str(out), "records": len(rows)}, f"wrote {len(rows)} row(s) to {out}", as_json)
+    return CommandResult({"file": str(out), "records": len(rows)}, f"wrote {len(rows)} row(s) to {out}")
 
 
 @chat_app.command()
+@exit_on_error(translate_local_errors)
 def chat(
     run: RunArgument,
     adapter: Annotated[
@@ -143,19 +139,18 @@ def chat(
     threads: ThreadsOption = None,
 ) -> None:
     """Chat with a trained language model in the terminal, or pipe one prompt to stdin."""
-    with handle_errors(as_json=False):
-        loaded = _load_run(run, model_cache, threads)
-        chats = {name: loaded.chat(name) for name in adapter or [loaded.default_adapter]}
-        for prompt in _read_prompts():
-            for name, each in chats.items():
-                if len(chats) > 1:
-                    typer.secho(f"{name}: ", bold=True, nl=False)
-                # Other parties trained the model, and it could emit terminal escapes.
-                each.send(prompt, lambda text: typer.echo(sanitize_text(text), nl=False))
-                typer.echo()
+    loaded = _load_run(run, model_cache, threads)
+    chats = {name: loaded.chat(name) for name in adapter or [loaded.default_adapter]}
+    for prompt in _read_prompts():
+        for name, each in chats.items():
+            if len(chats) > 1:
+                typer.secho(f"{name}: ", bold=True, nl=False)
+            # Other parties trained the model, and it could emit terminal escapes.
+            each.send(prompt, lambda text: typer.echo(sanitize_text(text), nl=False))
+            typer.echo()
 
 
-@export_app.command()
+@export_app.result_command("export")
 def export(
     run: RunArgument,
     out: Annotated[Path, typer.Argument(help="A new or empty folder.")],
@@ -174,14 +169,10 @@ def export(
         int | None, typer.Option(min=1, help="Rounds to state in the model card. Default: the run's.")
     ] = None,
     model_cache: CacheOption = DEFAULT_CACHE,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Export a trained model with its card: for PEFT or Transformers if pretrained, otherwise to ONNX."""
-    with handle_errors(as_json):
-        _load_run(run, model_cache, None).export(
-            out, adapter=adapter, merged=merged, base=base, rounds=rounds
-        )
-    print_result({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage", as_json)
+    _load_run(run, model_cache, None).export(out, adapter=adapter, merged=merged, base=base, rounds=rounds)
+    return CommandResult({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage")
 
 
 def _load_run(folder: Path, model_cache: Path, threads: int | None) -> "Run":

@@ -9,16 +9,22 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result, print_status
+from collegium.cli.output import CommandGroup, CommandResult, print_status
 from contracts.protocol.terms import DEFAULT_ROUNDS
-from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, TaskArgument, handle_errors
+from tier_local.cli.common import (
+    CacheOption,
+    ColumnOption,
+    DataArgument,
+    TaskArgument,
+    translate_local_errors,
+)
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
 
-draft_app, check_app = typer.Typer(), typer.Typer()
+draft_app, check_app = CommandGroup(translate_local_errors), CommandGroup(translate_local_errors)
 
 
-@draft_app.command()
+@draft_app.result_command("draft")
 def draft(
     data: DataArgument,
     model: Annotated[
@@ -56,47 +62,44 @@ def draft(
     ] = None,
     trainer: Annotated[str, typer.Option(help="The name of the plugin's trainer.")] = "builtin",
     model_cache: CacheOption = DEFAULT_CACHE,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Write a task whose settings suit a model and a sample of data. It remembers the columns."""
     from tier_local.data.cells import parse_cell
     from tier_local.data.layout import parse_assignments
     from tier_local.tasks import drafting
 
-    with handle_errors(as_json):
-        if out.suffix != ".toml" or out.exists():
-            raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
-        task = drafting.draft(
-            data,
-            model,
-            kind=kind,
-            rounds=rounds,
-            options={key: parse_cell(value) for key, value in parse_assignments(option, "--option").items()},
-            epsilon=epsilon,
-            delta=delta,
-            secure_aggregation=secure_aggregation,
-            robust=robust,
-            freeze_a=freeze_a,
-            public_texts=public_texts,
-            plugin=plugin,
-            trainer=trainer,
-            model_cache=model_cache,
-            warn=print_status,
-            columns=parse_assignments(column, "--column"),
-        )
-        task.save(out)
-        terms = task.terms
+    if out.suffix != ".toml" or out.exists():
+        raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
+    task = drafting.draft(
+        data,
+        model,
+        kind=kind,
+        rounds=rounds,
+        options={key: parse_cell(value) for key, value in parse_assignments(option, "--option").items()},
+        epsilon=epsilon,
+        delta=delta,
+        secure_aggregation=secure_aggregation,
+        robust=robust,
+        freeze_a=freeze_a,
+        public_texts=public_texts,
+        plugin=plugin,
+        trainer=trainer,
+        model_cache=model_cache,
+        warn=print_status,
+        columns=parse_assignments(column, "--column"),
+    )
+    task.save(out)
+    terms = task.terms
     cache = [] if model_cache == DEFAULT_CACHE else ["--model-cache", str(model_cache)]
     arguments = shlex.join([str(out), *map(str, data), *cache])
     text = f"wrote {out}; review it, then run: collegium simulate {arguments}"
-    print_result(
+    return CommandResult(
         {"task": str(out), "tolerated_dishonest": terms.tolerated_dishonest},
         f"{terms.describe_fault_tolerance()}\n{text}",
-        as_json,
     )
 
 
-@check_app.command()
+@check_app.result_command("check")
 def check(
     task: TaskArgument,
     data: DataArgument,
@@ -115,8 +118,7 @@ def check(
         ),
     ] = None,
     model_cache: CacheOption = DEFAULT_CACHE,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Count the usable records, explain the rejected ones, and preview one training example.
 
     No real record is printed unless you request one with --show.
@@ -128,25 +130,24 @@ def check(
     from tier_local.tasks.check_report import format_check_report
     from tier_local.tasks.task import Task
 
-    with handle_errors(as_json):
-        if out is not None and os.path.exists(out / TEST_FILE) and not os.path.exists(out / HELDOUT_FILE):
-            raise InvalidInputError(f"--out would replace your {out / TEST_FILE}; choose another folder")
-        detector, loaded = load_detector(presidio, print_status), Task.load(task, model_cache)
-        terms = loaded.terms
-        checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress)
-        record, split = preview_record(loaded.load_kind(), checked, show), None
-        if out is not None:
-            # A private task groups records by patient. Only a site has a key for hashing their identifiers.
-            is_private = bool(loaded.settings.get("privacy"))
-            patients = checked.patients if is_private else []
-            pseudonyms = {each: secrets.token_bytes(16) for each in patients}
-            split = write_split(checked, out, [pseudonyms[each] for each in patients], is_private=is_private)
+    if out is not None and os.path.exists(out / TEST_FILE) and not os.path.exists(out / HELDOUT_FILE):
+        raise InvalidInputError(f"--out would replace your {out / TEST_FILE}; choose another folder")
+    detector, loaded = load_detector(presidio, print_status), Task.load(task, model_cache)
+    terms = loaded.terms
+    checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress)
+    record, split = preview_record(loaded.load_kind(), checked, show), None
+    if out is not None:
+        # A private task groups records by patient. Only a site has a key for hashing their identifiers.
+        is_private = bool(loaded.settings.get("privacy"))
+        patients = checked.patients if is_private else []
+        pseudonyms = {each: secrets.token_bytes(16) for each in patients}
+        split = write_split(checked, out, [pseudonyms[each] for each in patients], is_private=is_private)
     text = format_check_report(report := checked.summarize(split, detector))
     text += f"\n{terms.describe_fault_tolerance()}"
     if record is not None:
         title = "a synthetic record" if show is None else f"the record at {show}"
         text += f"\n{title}; the loss is computed on the text between ⟦ and ⟧:\n\n{record}\n"
-    print_result(report | {"shown": record, "tolerated_dishonest": terms.tolerated_dishonest}, text, as_json)
+    return CommandResult(report | {"shown": record, "tolerated_dishonest": terms.tolerated_dishonest}, text)
 
 
 def _print_progress(records: int) -> None:

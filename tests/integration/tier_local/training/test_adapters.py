@@ -8,9 +8,9 @@ from typing import Any
 import peft
 import pytest
 import torch
-import typer
 from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedModel
 
+from collegium.cli.output import CommandError
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
@@ -26,7 +26,7 @@ from tests.integration.tier_local.training.test_architectures import (
 )
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
-from tier_local.cli.common import handle_errors
+from tier_local.cli.common import translate_local_errors
 from tier_local.errors import InvalidInputError
 from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
@@ -228,7 +228,7 @@ def test_out_of_memory_is_not_blamed_on_the_method(llama: Path, monkeypatch: pyt
     monkeypatch.setattr(model.get_decoder(), "forward", allocate)
     with pytest.raises(RuntimeError, match="allocate") as caught:
         create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
-    with pytest.raises(typer.Exit), handle_errors(as_json=False):
+    with pytest.raises(CommandError), translate_local_errors():
         raise caught.value
 
 
