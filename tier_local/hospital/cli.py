@@ -45,6 +45,21 @@ SpecOption = Annotated[
 DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")]
 
 
+def open_hospital(config: ConfigOption = None) -> "Hospital":
+    """Switch from root to the site's user for good, and load the hospital."""
+    from collegium.system.privileges import become_owner
+    from collegium.system.settings_file import find_settings
+    from tier_local.hospital.operations import Hospital
+
+    file = find_settings("hospital", config)
+    become_owner(file)
+    return Hospital.load(file)
+
+
+HospitalDep = Annotated["Hospital", open_hospital]
+"""Injects the hospital. A command that reads the caller's files calls `open_hospital` after that instead."""
+
+
 class HospitalPart(StrEnum):
     """A service that `collegium hospital start` can run."""
 
@@ -193,11 +208,10 @@ def start(
 
 
 @app.result_command("status")
-def status(config: ConfigOption = None) -> CommandResult:
+def status(hospital: HospitalDep) -> CommandResult:
     """Show whether the site can work, its connection, and the progress of its latest job."""
     from contracts.sanitize import sanitize_line
 
-    hospital = open_hospital(config)
     found = hospital.read_status()
     state = ", ".join(found.problems).replace("_", " ") or "ready"
     lines = [f"{found.name} in {found.network}, version {found.version}: {state}"]
@@ -211,18 +225,16 @@ def status(config: ConfigOption = None) -> CommandResult:
 
 
 @app.result_command("pause")
-def pause(config: ConfigOption = None) -> CommandResult:
+def pause(hospital: HospitalDep) -> CommandResult:
     """Stop all work, even in the middle of a round, until `resume`."""
-    hospital = open_hospital(config)
     hospital.set_paused(True)
     audit_command(hospital.file, "pause")
     return CommandResult({"is_paused": True}, "the site refuses all work")
 
 
 @app.result_command("resume")
-def resume(config: ConfigOption = None) -> CommandResult:
+def resume(hospital: HospitalDep) -> CommandResult:
     """Allow work again after `pause`."""
-    hospital = open_hospital(config)
     hospital.set_paused(False)
     audit_command(hospital.file, "resume")
     return CommandResult({"is_paused": False}, "the site accepts work on approved tasks")
@@ -267,12 +279,11 @@ def approve(
 
 
 @app.result_command("revoke")
-def revoke(digest: DigestArgument, config: ConfigOption = None) -> CommandResult:
+def revoke(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
     """Revoke the approval of a task. Work on it stops, even in the middle of a round.
 
     DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
-    hospital = open_hospital(config)
     hospital.revoke_task(digest := _parse_digest(digest))
     audit_command(hospital.file, f"revoke task {digest}")
     message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
@@ -280,20 +291,18 @@ def revoke(digest: DigestArgument, config: ConfigOption = None) -> CommandResult
 
 
 @app.result_command("refuse")
-def refuse(digest: DigestArgument, config: ConfigOption = None) -> CommandResult:
+def refuse(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
     """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
-    hospital = open_hospital(config)
     hospital.refuse_task(digest := _parse_digest(digest))
     audit_command(hospital.file, f"refuse task {digest}")
     return CommandResult({"digest": digest}, f"{digest} is refused.")
 
 
 @app.result_command("tasks")
-def tasks(config: ConfigOption = None) -> CommandResult:
+def tasks(hospital: HospitalDep) -> CommandResult:
     """List the tasks that the network offered, newest first, and those that you approved."""
     from tier_local.site.policy.description import ANY_TASK_WARNING
 
-    hospital = open_hospital(config)
     rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
     lines = [f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip() for row in rows]
     if is_any:
@@ -358,11 +367,10 @@ def dataset(
 
 @app.result_command("datasets")
 def datasets(
+    hospital: HospitalDep,
     delete: Annotated[str | None, typer.Option(help="First delete the records of this data set.")] = None,
-    config: ConfigOption = None,
 ) -> CommandResult:
     """List the registered data sets, and the approved tasks that use each."""
-    hospital = open_hospital(config)
     if delete is not None:
         hospital.delete_dataset(delete)
         audit_command(hospital.file, f"delete data set {delete}")
@@ -400,16 +408,14 @@ def personalize(
 
 
 @app.result_command("comparison")
-def comparison(digest: DigestArgument, config: ConfigOption = None) -> CommandResult:
+def comparison(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
     """Show again how the models from `personalize` did on your test patients."""
-    hospital = open_hospital(config)
     return _describe_comparison(hospital, _parse_digest(digest))
 
 
 @app.result_command("renew")
-def renew(config: ConfigOption = None) -> CommandResult:
+def renew(hospital: HospitalDep) -> CommandResult:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
-    hospital = open_hospital(config)
     hospital.renew_key()
     audit_command(hospital.file, "renew the key")
     request = hospital.settings, hospital.file, hospital.settings.read_request_fingerprint()
@@ -481,9 +487,8 @@ def approve_plugin(
 
 
 @plugin_app.result_command("list")
-def list_plugins(config: ConfigOption = None) -> CommandResult:
+def list_plugins(hospital: HospitalDep) -> CommandResult:
     """List the approved plugins."""
-    hospital = open_hospital(config)
     found = hospital.list_plugins()
     lines = ["  ".join(filter(None, [each.digest, each.name, each.problem])) for each in found]
     data = {"plugins": [each.model_dump() for each in found]}
@@ -492,10 +497,9 @@ def list_plugins(config: ConfigOption = None) -> CommandResult:
 
 @plugin_app.result_command("revoke")
 def revoke_plugin(
-    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the plugin.")], config: ConfigOption = None
+    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the plugin.")], hospital: HospitalDep
 ) -> CommandResult:
     """Revoke a plugin's approval and uninstall it. Work with it stops, even in the middle of a round."""
-    hospital = open_hospital(config)
     hospital.revoke_plugin(digest := _parse_digest(digest))
     audit_command(hospital.file, f"revoke plugin {digest}")
     message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
@@ -551,17 +555,6 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
             yield f"  collegium node withdraw {first_use} --records {notice.records}"
     else:
         yield "None was trained on, so there is nothing to tell your network."
-
-
-def open_hospital(config: Path | None) -> "Hospital":
-    """Switch from root to the site's user for good, and load the hospital."""
-    from collegium.system.privileges import become_owner
-    from collegium.system.settings_file import find_settings
-    from tier_local.hospital.operations import Hospital
-
-    file = find_settings("hospital", config)
-    become_owner(file)
-    return Hospital.load(file)
 
 
 def read_spec_option(spec_file: Path | None) -> "TaskSpec | None":

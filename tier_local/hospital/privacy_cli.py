@@ -12,7 +12,7 @@ from collegium.cli.output import CommandGroup, CommandResult, bad_input, print_s
 from collegium.machine.errors import translate_errors
 from collegium.machine.token_cli import ConfigOption, audit_command
 from tier_local.files import DEFAULT_CACHE, USER_CACHE
-from tier_local.hospital.cli import SpecOption, open_hospital, read_spec_option
+from tier_local.hospital.cli import HospitalDep, SpecOption, open_hospital, read_spec_option
 
 if TYPE_CHECKING:
     from tier_local.site.policy.privacy_budget import BudgetReport
@@ -73,9 +73,8 @@ def audit(
 
 
 @app.result_command("budget")
-def budget(config: ConfigOption = None) -> CommandResult:
+def budget(hospital: HospitalDep) -> CommandResult:
     """Show the ε that each task and each data set has spent."""
-    hospital = open_hospital(config)
     report = hospital.read_privacy_budget()
     return CommandResult(report.model_dump(), "\n".join(_describe_budget(report)))
 
@@ -111,9 +110,8 @@ def recover(
 
 
 @app.result_command("fingerprint")
-def fingerprint(config: ConfigOption = None) -> CommandResult:
+def fingerprint(hospital: HospitalDep) -> CommandResult:
     """Print this hospital's entry for `peers`, for secure aggregation or a swarm. It is not secret."""
-    hospital = open_hospital(config)
     name = hospital.settings.name
     key = hospital.read_status().key_fingerprint or hospital.settings.read_request_fingerprint()
     return CommandResult({"name": name, "fingerprint": key}, f'"{name}": "{key}"')
