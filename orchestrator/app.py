@@ -41,10 +41,7 @@ from orchestrator.governance.enrolment import routes as enrolment
 from orchestrator.governance.members import routes as nodes
 from orchestrator.governance.members import status_routes as status
 from orchestrator.governance.members import withdrawal_routes as withdrawals
-from orchestrator.identity import session_routes as sessions
-from orchestrator.identity import sign_in_routes as sign_in
-from orchestrator.identity import token_routes as tokens
-from orchestrator.identity import user_routes as users
+from orchestrator.identity import routes as identity
 from orchestrator.models import routes as models
 from orchestrator.monitoring import health, metrics
 from orchestrator.monitoring.logs import configure_logs
@@ -81,8 +78,8 @@ _ROUTERS = (
     reports.router,
     intents.router,
     rounds.ledger_router,
-    tokens.router,
-    sign_in.router,
+    identity.tokens,
+    identity.sign_in,
     audit.router,
     enrolment.open_router,
     enrolment.router,
@@ -91,8 +88,8 @@ _ROUTERS = (
     events.router,
     metrics.router,
     webhooks.router,
-    sessions.router,
-    users.router,
+    identity.sessions,
+    identity.users,
     comment_routes.router,
 )
 _DEFAULT_OPTIONS = AppOptions()
