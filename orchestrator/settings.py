@@ -4,6 +4,8 @@ Private keys and tokens are never settings; settings name the files that hold th
 """
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
@@ -13,7 +15,7 @@ from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from collegium.system.files import PrivateFileError, read_private
-from collegium.system.privileges import UnsafePathError, require_root_only
+from collegium.system.privileges import require_root_only
 from collegium.system.settings_file import read_values
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import OutboxRules
@@ -178,36 +180,27 @@ class Settings(BaseSettings):
     def proxies(self) -> tuple[IPv4Network | IPv6Network, ...]:
         """Parse `trusted_proxies` into networks; `*` means all. Raises `SettingsError`."""
         listed = self.trusted_proxies.replace("*", "0.0.0.0/0,::/0").replace(" ", "").split(",")
-        try:
+        with _attribute_errors_to("trusted_proxies"):
             return tuple(ip_network(each, strict=False) for each in listed if each)
-        except ValueError as error:
-            raise SettingsError(f"{describe_setting('trusted_proxies')}: {error}") from error
 
     def app_options(self) -> AppOptions:
         """Build the web application's options. Raises `SettingsError`."""
-        try:
+        with _attribute_errors_to("oidc_roles"):
             roles = {group: parse_grant(text) for group, text in self.oidc_roles.items()}
+        with _attribute_errors_to("rate_limit"):
             limits = Limits(requests=self.rate_limit, processes=self.api_processes)
-        except ValueError as error:
-            raise SettingsError(
-                f"{describe_setting('oidc_roles')}, or {describe_setting('rate_limit')}: {error}"
-            ) from error
+        with _attribute_errors_to("ca_file"):
+            hub_ca = None if self.ca_file is None else self.ca_file.read_text(errors="replace")
         return AppOptions(
             public_url=self.public_url or f"http://{self.host}:{self.port}",
             limits=limits,
             identity_provider=self._identity_provider(),
             roles=roles,
-            hub_ca=self._read_ca_certificate(),
+            hub_ca=hub_ca,
             node_gas_daily=self.node_gas_daily,
             artifact_daily_bytes=self.artifact_daily_bytes,
             artifact_retention_days=self.artifact_retention_days,
         )
-
-    def _read_ca_certificate(self) -> str | None:
-        try:
-            return None if self.ca_file is None else self.ca_file.read_text(errors="replace")
-        except OSError as error:
-            raise SettingsError(f"{describe_setting('ca_file')}: {self.ca_file}: {error.strerror}") from error
 
     def _identity_provider(self) -> "OidcProvider | None":
         if self.oidc_issuer is None:
@@ -216,10 +209,8 @@ class Settings(BaseSettings):
         from orchestrator.identity.oidc import OidcProvider
 
         secret_file = _require_setting(self.oidc_client_secret_file, "oidc_client_secret_file")
-        try:
+        with _attribute_errors_to("oidc_client_secret_file"):
             secret = read_private(secret_file)
-        except PrivateFileError as error:
-            raise SettingsError(f"{describe_setting('oidc_client_secret_file')}: {error}") from error
         return OidcProvider(
             issuer=self.oidc_issuer,
             client_id=self.oidc_client_id,
@@ -266,15 +257,9 @@ class Settings(BaseSettings):
         """Read the webhook master key; None if webhooks are disabled. Raises `SettingsError`."""
         if self.webhook_key_file is None:
             return None
-        at = f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}"
-        try:
-            key = self.webhook_key_file.read_bytes().strip()
-        except OSError as error:
-            raise SettingsError(f"{at}: {error.strerror}") from error
-        if len(key) < _MIN_KEY_BYTES:
-            raise SettingsError(
-                f"{at}: fewer than {_MIN_KEY_BYTES} bytes; `openssl rand -hex 32` makes a key"
-            )
+        with _attribute_errors_to("webhook_key_file"):
+            if len(key := self.webhook_key_file.read_bytes().strip()) < _MIN_KEY_BYTES:
+                raise ValueError(f"fewer than {_MIN_KEY_BYTES} bytes; `openssl rand -hex 32` makes a key")
         return key
 
 
@@ -330,10 +315,8 @@ def _safe_for_root(settings: Settings) -> Settings:
         paths["database_url"] = Path(unquote(settings.database_url.removeprefix("sqlite:///")))
     for name, path in paths.items():
         if settings.user is None or name in _READ_BY_ROOT:
-            try:
+            with _attribute_errors_to(name):
                 require_root_only(path)
-            except UnsafePathError as error:
-                raise SettingsError(f"{describe_setting(name)}: {error}") from error
     return settings
 
 
@@ -341,6 +324,16 @@ def describe_setting(setting: str) -> str:
     """Return where a setting comes from, for error messages: its environment variable or `hub.toml`."""
     variable = f"COLLEGIUM_{setting.upper()}"
     return variable if variable in os.environ else f"{setting} in hub.toml"
+
+
+@contextmanager
+def _attribute_errors_to(setting: str) -> Iterator[None]:
+    """Re-raise errors about a value or a file as a `SettingsError` that says where it is set."""
+    try:
+        yield
+    except (OSError, ValueError, PrivateFileError) as error:
+        reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else error
+        raise SettingsError(f"{describe_setting(setting)}: {reason}") from error
 
 
 def _connect_host(host: str) -> str:

@@ -120,6 +120,15 @@ def as_invalid_input(*error_types: type[Exception]) -> Iterator[None]:
         raise InvalidInputError(str(error)) from error
 
 
+@contextmanager
+def explain_os_error(problem: str) -> Iterator[None]:
+    """Convert an `OSError` in the block to an `InvalidInputError` that states `problem` and the cause."""
+    try:
+        yield
+    except OSError as error:
+        raise InvalidInputError(f"{problem}: {error.strerror}") from error
+
+
 def summarize_error(error: BaseException) -> str:
     """Return the first line of a library's error message, or the error's type if it has none."""
     return next(iter(str(error).strip().splitlines()), type(error).__name__)

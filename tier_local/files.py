@@ -8,7 +8,7 @@ from pathlib import Path
 from collegium.system.files import PARTIAL_PREFIX, partial_path
 from collegium.system.text_file import MAX_BYTES, read_text
 from contracts.buffers import map_file
-from tier_local.errors import InvalidInputError
+from tier_local.errors import explain_os_error
 
 USER_CACHE = "~/.cache/collegium"
 # The leading slash keeps the path absolute for a user without a home folder.
@@ -41,10 +41,8 @@ def read_input(path: Path, what: str) -> bytes:
     Raises:
         InvalidInputError: The file cannot be read.
     """
-    try:
+    with explain_os_error(f"cannot read {what} {path}"):
         return path.read_bytes()
-    except OSError as error:
-        raise InvalidInputError(f"cannot read {what} {path}: {error.strerror}") from error
 
 
 def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
@@ -58,10 +56,8 @@ def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
     Raises:
         InvalidInputError: The file is unreadable, larger than `max_bytes`, or not text.
     """
-    try:
+    with explain_os_error(f"cannot read {what} {path}"):
         return read_text(path, max_bytes)
-    except OSError as error:
-        raise InvalidInputError(f"cannot read {what} {path}: {error.strerror}") from error
 
 
 def mmap_chunks(chunks: Iterable[bytes | memoryview], folder: Path | None = None) -> memoryview:
@@ -104,10 +100,8 @@ def make_output_folder(path: Path) -> None:
     Raises:
         InvalidInputError: The folder cannot be created.
     """
-    try:
+    with explain_os_error(f"cannot create the output folder {path}"):
         path.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise InvalidInputError(f"cannot create the output folder {path}: {error.strerror}") from error
 
 
 def list_newest_first(folder: Path) -> list[Path]:

@@ -26,7 +26,7 @@ from contracts.sanitize import sanitize_line
 from contracts.task.data import Data, get_strata
 from contracts.task.privacy import PrivacyUnit
 from contracts.task.tags import RecordFormat
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, explain_os_error
 
 TRAINING_FILE = "train.jsonl"
 HELDOUT_FILE = "heldout.jsonl"
@@ -311,21 +311,18 @@ def _read(
     path: Path, read_line: Callable[[bytes], _Parsed], on_unusable: Callable[[str], None] | None = None
 ) -> dict[int, _Parsed]:
     records = {}
-    try:
-        with path.open("rb") as lines:
-            for number, line in enumerate(lines, start=1):
-                line = line.removeprefix(codecs.BOM_UTF8) if number == 1 else line
-                if not line.strip():
-                    continue
-                try:
-                    records[number] = read_line(line)
-                except InvalidRecordError as error:
-                    reason = f"{path} line {number}: {error}"
-                    if on_unusable is None:
-                        raise InvalidInputError(reason) from None
-                    on_unusable(reason)
-    except OSError as error:
-        raise InvalidInputError(f"cannot read the records {path}: {error.strerror}") from error
+    with explain_os_error(f"cannot read the records {path}"), path.open("rb") as lines:
+        for number, line in enumerate(lines, start=1):
+            line = line.removeprefix(codecs.BOM_UTF8) if number == 1 else line
+            if not line.strip():
+                continue
+            try:
+                records[number] = read_line(line)
+            except InvalidRecordError as error:
+                reason = f"{path} line {number}: {error}"
+                if on_unusable is None:
+                    raise InvalidInputError(reason) from None
+                on_unusable(reason)
     if not records and on_unusable is None:
         raise InvalidInputError(f"{path} contains no record")
     return records

@@ -18,7 +18,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import print_status
 from collegium.system.files import try_lock
 from contracts.sanitize import describe_validation_error
-from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.errors import InnerRoundError, InvalidInputError, explain_os_error
 from tier_local.flock.parameters import compute_max_bytes
 from tier_local.flock.participant import Participant
 
@@ -73,10 +73,8 @@ def serve_calls(participant: Participant, port: int) -> None:
     with (participant.folder / "lock").open("w") as lock:
         if not try_lock(lock):
             raise InvalidInputError(f"another process is using {participant.folder}")
-        try:
+        with explain_os_error(f"cannot listen on port {port}"):
             listener = socket.create_server(("127.0.0.1", port))
-        except OSError as error:
-            raise InvalidInputError(f"cannot listen on port {port}: {error.strerror}") from error
         print_status(f"serving POST http://127.0.0.1:{port}/call")
         uvicorn.Server(uvicorn.Config(create_app(participant), timeout_graceful_shutdown=1)).run([listener])
 

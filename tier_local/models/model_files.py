@@ -22,7 +22,7 @@ from pydantic import BaseModel, ConfigDict, TypeAdapter, ValidationError
 from collegium.system.files import PARTIAL_PREFIX
 from contracts.digests import Digest, file_digest, sha256_digest
 from contracts.sanitize import sanitize_excerpt
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, explain_os_error
 from tier_local.files import atomic_write_unsynced
 
 CONFIG_FILE = "config.json"
@@ -100,15 +100,13 @@ def compute_model_digest(folder: Path) -> str:
             raise InvalidInputError(
                 f"{path} is not a file, so the base model's digest cannot cover it; remove it"
             )
-        try:
+        with explain_os_error(f"cannot read {path} of the base model"):
             stat = path.stat()
             before = cached.get(name)
             # ctime, not mtime: whoever edits a file can reset its mtime.
             state = {"size_bytes": stat.st_size, "inode": stat.st_ino, "changed_unix_ns": stat.st_ctime_ns}
             if before is None or before.model_dump(exclude={"digest"}) != state:
                 before = _CachedHash(digest=file_digest(path), **state)
-        except OSError as error:
-            raise InvalidInputError(f"cannot read {path} of the base model: {error.strerror}") from error
         checked[name] = before
     if checked != cached:
         # If the folder is read-only, the next call hashes the files again.
@@ -138,13 +136,11 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
             raise InvalidInputError(
                 f"{source / name} is a symlink out of the folder; replace it with the file itself"
             )
-        try:
+        with explain_os_error(f"cannot copy {source / name}"):
             with file.open("rb") as opened:
                 if opened.read(len(_LFS_POINTER)) == _LFS_POINTER:
                     raise InvalidInputError(f"{source / name} is a Git LFS pointer; run git lfs pull")
             put(file, target / name)
-        except OSError as error:
-            raise InvalidInputError(f"cannot copy {source / name}: {error.strerror}") from error
     copy_licences((file for file in source.iterdir() if file.resolve().is_relative_to(root)), target)
 
 
@@ -156,10 +152,8 @@ def copy_licences(files: Iterable[Path], target: Path) -> None:
     """
     for file in files:
         if _LICENCES.match(file.name) and file.is_file():
-            try:
+            with explain_os_error(f"cannot copy {file}"):
                 shutil.copyfile(file, target / file.name)
-            except OSError as error:
-                raise InvalidInputError(f"cannot copy {file}: {error.strerror}") from error
 
 
 class _CachedHash(BaseModel):

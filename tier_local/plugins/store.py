@@ -20,7 +20,7 @@ from contracts.errors import InvalidPluginError
 from contracts.task import TaskSpec
 from contracts.task.data import is_builtin_kind
 from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
-from tier_local.errors import InvalidInputError, as_invalid_input
+from tier_local.errors import InvalidInputError, as_invalid_input, explain_os_error
 from tier_local.plugins.environment import Environment
 
 _WHEEL_FILE, _STAMP_FILE = "plugin.whl", "installed-for"
@@ -83,11 +83,8 @@ class Plugin:
 
 def read_wheel(file: Path) -> bytes:
     """Read a file that should be a plugin. Raises `InvalidInputError`."""
-    try:
-        with file.open("rb") as opened:
-            return opened.read(MAX_PLUGIN_BYTES + 1)
-    except OSError as error:
-        raise InvalidInputError(f"cannot read the plugin {file}: {error.strerror}") from error
+    with explain_os_error(f"cannot read the plugin {file}"), file.open("rb") as opened:
+        return opened.read(MAX_PLUGIN_BYTES + 1)
 
 
 def parse_wheel(data: bytes) -> PluginWheel:

@@ -34,7 +34,7 @@ from tier_local.data.records import (
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split, split_independently, split_patients, split_records
 from tier_local.data.tables import DataSource, PooledTable, open_tables
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, explain_os_error
 from tier_local.files import make_output_folder
 from tier_local.kinds.base import AnyKind
 from tier_local.tasks.check_report import format_check_report
@@ -330,16 +330,14 @@ def write_split(
         )
     lines = map(_add_patient, checked.lines, patient_hashes) if patient_hashes else checked.lines
     make_output_folder(folder)
-    try:
-        with (
-            atomic_writer(folder / TRAINING_FILE, is_private=True) as train,
-            atomic_writer(folder / HELDOUT_FILE, is_private=True) as heldout,
-            atomic_writer(folder / TEST_FILE, is_private=True) as test,
-        ):
-            for line, is_out, is_test in zip(lines, is_held_out, split.is_test, strict=True):
-                (heldout if is_out else test if is_test else train).write(line + b"\n")
-    except OSError as error:
-        raise InvalidInputError(f"cannot write into {folder}: {error.strerror}") from error
+    with (
+        explain_os_error(f"cannot write into {folder}"),
+        atomic_writer(folder / TRAINING_FILE, is_private=True) as train,
+        atomic_writer(folder / HELDOUT_FILE, is_private=True) as heldout,
+        atomic_writer(folder / TEST_FILE, is_private=True) as test,
+    ):
+        for line, is_out, is_test in zip(lines, is_held_out, split.is_test, strict=True):
+            (heldout if is_out else test if is_test else train).write(line + b"\n")
     return split
 
 
