@@ -143,6 +143,12 @@ def parse_log(log: Log) -> tuple[list[bytes], bytes]:
     return topics, parse_bytes(log.get("data"), "data of a log")
 
 
+def parse_position(log: Log) -> tuple[int, int]:
+    """Return a log's block number and its index in the block. Raises ``ChainError`` if they are malformed."""
+    block = parse_quantity(log.get("blockNumber"), "block of a log")
+    return block, parse_quantity(log.get("logIndex"), "index of a log")
+
+
 def _index(log: Log) -> int:
     return int(log["logIndex"], 16)
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from collegium.chain.client import EndpointPool, Rpc
 from collegium.chain.errors import ChainError, ContractRevertError, RpcRejectedError
 from collegium.chain.evm_probe import BlockSemantics, probe_block_semantics
-from collegium.chain.logs import Log, iter_log_ranges, parse_log
+from collegium.chain.logs import Log, iter_log_ranges, parse_log, parse_position
 from collegium.chain.values import parse_bytes, parse_quantity
 from collegium.verify.errors import UnknownTaskError
 from collegium.verify.facts import Block, LoggedEvent, TaskFacts, ViewCall, applies_to_task
@@ -313,11 +313,9 @@ class ChainSource:
             self._rpc, emitter_addresses(deployment), [decoder.state_changing_topics], blocks
         ):
             for log in logs:
-                block = parse_quantity(log["blockNumber"], "block of a log")
-                position = (block, parse_quantity(log.get("logIndex"), "index of a log"))
-                if position in found:
+                if (position := parse_position(log)) in found:
                     raise ChainError(f"the endpoint gave the log at {position} twice")
-                found[position] = _decoded(decoder, log, block)
+                found[position] = _decoded(decoder, log, block=position[0])
         return tuple(log for _, log in sorted(found.items()) if log is not None)
 
 

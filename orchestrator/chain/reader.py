@@ -6,7 +6,7 @@ from typing import Any
 
 from collegium.chain.bindings import ContractReader, LogDecoder
 from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
-from collegium.chain.logs import fetch_block_logs, iter_log_ranges
+from collegium.chain.logs import fetch_block_logs, iter_log_ranges, parse_position
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import EventDecoder, RelaySkipped, emitter_addresses
@@ -56,9 +56,20 @@ class RpcChainReader:
         Raises:
             ChainError: The endpoint lacks a block, or the chain reorganised during the read.
         """
-        return [
-            event for batch in self._batches(first_block, last_block) for event in self._read_events(batch)
-        ]
+        found = []
+        for headers in self._batches(first_block, last_block):
+            _parse_linked_blocks(headers)
+            for log in fetch_block_logs(self._rpc, self._emitters, headers):
+                with parsing_response():
+                    event = self._decoder.decode(log)
+                    # Anyone can emit any number of RelaySkipped events, and they change no state. The outbox
+                    # finds those of the hub's batches in their receipts.
+                    if event is not None and not isinstance(event, RelaySkipped):
+                        block, index = parse_position(log)
+                        found.append(
+                            IndexedEvent(event, block, log["blockHash"], log["transactionHash"], index)
+                        )
+        return found
 
     def find_event_blocks(self, first_block: int, last_block: int) -> set[int]:
         """Return the numbers of the blocks with events in an inclusive range, from the endpoint's log index.
@@ -82,26 +93,6 @@ class RpcChainReader:
     def _batches(self, first_block: int, last_block: int) -> Iterator[list[dict[str, Any]]]:
         for first in range(first_block, last_block + 1, _BATCH_BLOCKS):
             yield self._rpc.headers(range(first, min(first + _BATCH_BLOCKS, last_block + 1)))
-
-    def _read_events(self, headers: list[dict[str, Any]]) -> list[IndexedEvent]:
-        _parse_linked_blocks(headers)
-        found = map(self._indexed, fetch_block_logs(self._rpc, self._emitters, headers))
-        return [event for event in found if event is not None]
-
-    @parsing_response()
-    def _indexed(self, log: dict[str, Any]) -> IndexedEvent | None:
-        event = self._decoder.decode(log)
-        if event is None or isinstance(event, RelaySkipped):
-            # Anyone can emit any number of RelaySkipped events, and they change no state. The outbox finds
-            # those of the hub's batches in their receipts.
-            return None
-        return IndexedEvent(
-            event=event,
-            block_number=int(log["blockNumber"], 16),
-            block_hash=log["blockHash"],
-            transaction_hash=log["transactionHash"],
-            log_index=int(log["logIndex"], 16),
-        )
 
 
 @parsing_response()

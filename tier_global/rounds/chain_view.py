@@ -6,8 +6,7 @@ from typing import TypeVar
 
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
-from collegium.chain.logs import Log, iter_log_ranges
-from collegium.chain.values import parse_quantity
+from collegium.chain.logs import iter_log_ranges, parse_position
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Approved, InvalidLogError
@@ -64,7 +63,7 @@ class JsonRpcChainView:
             for _, logs in iter_log_ranges(self.rpc, [self.deployment.tasks], topics, backwards):
                 if logs:
                     # An endpoint may return logs in any order.
-                    event = LogDecoder({"Tasks": self.deployment.tasks}).decode(max(logs, key=_position))
+                    event = LogDecoder({"Tasks": self.deployment.tasks}).decode(max(logs, key=parse_position))
                     if not isinstance(event, Approved):
                         raise ChainError("the RPC endpoint returned a log that was not requested")
                     return event.policy_digest
@@ -102,9 +101,3 @@ def translate_chain_errors() -> Iterator[None]:
         yield
     except (ChainError, InvalidLogError, InvalidViewError) as error:
         raise ChainUnavailableError(str(error)) from error
-
-
-def _position(log: Log) -> tuple[int, int]:
-    return parse_quantity(log["blockNumber"], "block of a log"), parse_quantity(
-        log.get("logIndex"), "index of a log"
-    )
