@@ -1,8 +1,8 @@
 """The chain indexer: applies contract events to the projection and handles reorganisations."""
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import groupby
 
 from contracts.protocol.events import NodeDismissed, SignerRotated
@@ -32,10 +32,9 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class _Batch:
-    """A contiguous range of blocks, with their events and the timestamps of those events' blocks."""
+    """Blocks in ascending order, with their events."""
 
     events: Sequence[IndexedEvent]
-    block_times_unix_s: Mapping[int, int]
     blocks: Sequence[Block]
 
     @property
@@ -79,21 +78,19 @@ class Indexer:
         head = self.until or self.reader.head()
         with self.database.read() as unit:
             last = unit[ProjectionRepository].last_block()
+        if last is not None and head.number < last.number:
+            if is_restored := self._stays_lower(last, head):
+                self.rebuild()
+            return is_restored
+        self._lower_since_unix_s = None
         if last is None:
             if head.number < self.first_block:
                 return False
-        elif head.number < last.number:
-            if not self._stays_lower(last, head):
-                return False
-            self.rebuild()
-            return True
         elif last.hash == head.hash:
-            self._lower_since_unix_s = None
             return False
         elif self.reader.block(last.number).hash != last.hash:
             self._rewind(last, head)
             return True
-        self._lower_since_unix_s = None
         for batch in self._read(last, head):
             for part in _split_batch(batch):
                 self._apply(part, last)
@@ -114,23 +111,13 @@ class Indexer:
         head = self.until or self.reader.head()
         self._lower_since_unix_s = None
         logger.warning("rebuilding the projection from block %d", self.first_block)
-        with self.database.read() as unit:
-            settled = {
-                intent.block_number for intent in unit[OutboxRepository].settled_from_block(self.first_block)
-            }
-        newest = head.number - _BATCH_BLOCKS
-        batches = [
-            # To save memory, keep only the blocks whose hashes are needed later.
-            replace(
-                batch,
-                blocks=[
-                    block
-                    for block in batch.blocks
-                    if block.number > newest or block.number in settled or block == batch.last
-                ],
-            )
-            for batch in self._read(None, head)
-        ]
+        settled, newest = self._find_settled_blocks(self.first_block), head.number - _BATCH_BLOCKS
+        batches = []
+        for batch in self._read(None, head):
+            # To save memory, keep only the blocks whose hashes or timestamps are needed later.
+            needed = {batch.last.number, *(each.block_number for each in batch.events)}
+            kept = [b for b in batch.blocks if b.number > newest or b.number in needed or b.number in settled]
+            batches.append(_Batch(batch.events, kept))
         with self.database.write() as unit:
             unit[ProjectionRepository].clear()
             for batch in batches:
@@ -141,6 +128,11 @@ class Indexer:
                 if not node.admitted:
                     revoke_node(unit, node.node)
             self._reopen(unit, self.first_block, batches, head)
+
+    def _find_settled_blocks(self, first_block: int) -> set[int]:
+        """Return the blocks from ``first_block`` on in which a transaction of the outbox was mined."""
+        with self.database.read() as unit:
+            return {each.block_number or 0 for each in unit[OutboxRepository].settled_from_block(first_block)}
 
     def _stays_lower(self, last: Block, head: Block) -> bool:
         """Return whether the head has been below ``last`` for at least ``RESTORED_AFTER_S``."""
@@ -167,9 +159,7 @@ class Indexer:
         """Yield batches that cover the blocks with events, or with a transaction of the outbox."""
         logger.info("searching blocks %d to %d for events", blocks[0], blocks[-1])
         numbers = self.reader.find_event_blocks(blocks[0], blocks[-1])
-        with self.database.read() as unit:
-            settled = [each.block_number for each in unit[OutboxRepository].settled_from_block(blocks[0])]
-        numbers |= {number for number in settled if number is not None and number in blocks}
+        numbers |= {number for number in self._find_settled_blocks(blocks[0]) if number in blocks}
         for _, group in groupby(sorted(numbers), lambda number: number // _BATCH_BLOCKS):
             nearby = list(group)
             logger.info("reading block %d of %d", nearby[0], blocks[-1])
@@ -178,14 +168,11 @@ class Indexer:
     def _read_batch(self, first: int, number: int) -> _Batch:
         blocks = self.reader.blocks(first, number)
         events = _deduplicate(self.reader.events(first, number))
-        by_number = {block.number: block for block in blocks}
-        for indexed in events:
-            if indexed.block_hash != by_number[indexed.block_number].hash:
-                raise ChainError("the chain was reorganised while it was read")
-        if self.reader.block(number).hash != blocks[-1].hash:
+        hashes = {block.number: block.hash for block in blocks}
+        is_mixed = any(each.block_hash != hashes[each.block_number] for each in events)
+        if is_mixed or self.reader.block(number).hash != blocks[-1].hash:
             raise ChainError("the chain was reorganised while it was read")
-        times = {each.block_number: by_number[each.block_number].timestamp_unix_s for each in events}
-        return _Batch(events, times, blocks)
+        return _Batch(events, blocks)
 
     def _apply(self, batch: _Batch, last: Block | None) -> None:
         with self.database.write() as unit:
@@ -203,7 +190,6 @@ class Indexer:
 
     def _rewind(self, last: Block, head: Block) -> None:
         """Undo the reorganised blocks and apply their replacements, in one transaction."""
-        self._lower_since_unix_s = None
         fork = self._fork(last)
         if fork is None:
             logger.error("the chain reorganisation is deeper than the stored block hashes")
@@ -245,8 +231,9 @@ class Indexer:
 
     def _project(self, unit: UnitOfWork, batch: _Batch) -> None:
         ledger = unit[ProjectionRepository].ledger()
+        times_unix_s = {block.number: block.timestamp_unix_s for block in batch.blocks}
         for indexed in batch.events:
-            ledger.apply(indexed, batch.block_times_unix_s[indexed.block_number])
+            ledger.apply(indexed, times_unix_s[indexed.block_number])
         unit[ProjectionRepository].save(*ledger.versions)
         unit[ProjectionRepository].add_blocks(batch.blocks)
         unit[ProjectionRepository].set_last_block(batch.last, max(batch.last.number - self.confirmations, -1))
@@ -273,7 +260,7 @@ def _split_batch(batch: _Batch) -> Iterator[_Batch]:
         blocks.append(block)
         events += events_by_block.get(block.number, ())
         if len(events) >= _EVENTS_PER_TRANSACTION or block is batch.last:
-            yield replace(batch, events=events, blocks=blocks)
+            yield _Batch(events, blocks)
             blocks, events = [], []
 
 
