@@ -18,10 +18,6 @@ class SetupError(TierGlobalError):
         return bad_input(str(self))
 
 
-class UnsupportedFlowerVersionError(SetupError):
-    """The installed Flower version is not the one that the patches were written for."""
-
-
 class BundleRefusedError(TierGlobalError):
     """A Flower run uses an app bundle that is not on the allow list.
 

@@ -10,6 +10,7 @@ a new release affects. A running process reads no source: it checks the library'
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from importlib import metadata
 from typing import TypeVar
 
 _Method = TypeVar("_Method")
@@ -62,3 +63,20 @@ def stands_in_for(module: str, source_digest: str) -> Callable[[_Method], _Metho
         source_digest: As for `patch`. It covers the whole module.
     """
     return lambda function: function
+
+
+def require_version(library: str, supported: str, error: type[Exception] = ImportError) -> None:
+    """Raise `error` unless exactly the supported version of a library is installed. Does not import it.
+
+    In another version a patch could silently stop applying, which would remove a security check.
+    """
+    try:
+        installed = metadata.version(library)
+    except metadata.PackageNotFoundError:
+        installed = None
+    if installed != supported:
+        found = "is not installed" if installed is None else f"{installed} is installed"
+        raise error(
+            f"{library} {found}, but Collegium's security patches support only {supported}; "
+            f"run `pip install {library}=={supported}`"
+        )

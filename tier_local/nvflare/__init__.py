@@ -3,6 +3,9 @@
 Importing this package checks NVFlare's version, so every process does that before it uses NVFlare.
 """
 
-from tier_local.nvflare.version import require_supported_nvflare
+from collegium.system.patching import require_version
 
-require_supported_nvflare()
+SUPPORTED_NVFLARE_VERSION = "2.9.0"
+"""Must equal the pins in `pyproject.toml` and `constraints.txt`."""
+
+require_version("nvflare", SUPPORTED_NVFLARE_VERSION)

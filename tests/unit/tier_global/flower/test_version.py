@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import REPOSITORY
-from tier_global.errors import UnsupportedFlowerVersionError
+from tier_global.errors import SetupError
 from tier_global.flower.version import SUPPORTED_FLOWER_VERSION, require_supported_flower
 
 PATCHES = sorted((REPOSITORY / "tier_global" / "flower_patches").glob("[a-z]*.py"))
@@ -36,7 +36,7 @@ def test_missing_flower_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         raise metadata.PackageNotFoundError(name)
 
     monkeypatch.setattr(metadata, "version", not_installed)
-    with pytest.raises(UnsupportedFlowerVersionError):
+    with pytest.raises(SetupError):
         require_supported_flower()
 
 
@@ -52,7 +52,7 @@ def test_patched_process_refuses_another_version(module: str, tmp_path: Path) ->
 
     assert done.returncode != 0
     error = done.stderr.splitlines()[-1]
-    assert UnsupportedFlowerVersionError.__name__ in error
+    assert SetupError.__name__ in error
     assert "99.0.0" in error
     assert f"flwr=={SUPPORTED_FLOWER_VERSION}" in error
 

@@ -8,12 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from collegium.system.patching import require_version
 from tests.support.paths import REPOSITORY
-from tier_local.nvflare.version import (
-    SUPPORTED_NVFLARE_VERSION,
-    UnsupportedNvflareError,
-    require_supported_nvflare,
-)
+from tier_local.nvflare import SUPPORTED_NVFLARE_VERSION
 
 
 @pytest.mark.parametrize("file", ["pyproject.toml", "constraints.txt"])
@@ -23,7 +20,7 @@ def test_the_supported_version_equals_every_pin(file: str) -> None:
 
 
 def test_the_installed_version_is_accepted() -> None:
-    require_supported_nvflare()
+    require_version("nvflare", SUPPORTED_NVFLARE_VERSION)
 
 
 def test_a_missing_nvflare_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,8 +28,8 @@ def test_a_missing_nvflare_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         raise metadata.PackageNotFoundError(name)
 
     monkeypatch.setattr(metadata, "version", not_found)
-    with pytest.raises(UnsupportedNvflareError):
-        require_supported_nvflare()
+    with pytest.raises(ImportError):
+        require_version("nvflare", SUPPORTED_NVFLARE_VERSION)
 
 
 @pytest.mark.parametrize("entry_point", ["main_process", "job_process"])
@@ -53,7 +50,7 @@ def test_every_patched_process_refuses_another_version(entry_point: str, tmp_pat
 
     assert done.returncode != 0
     error = done.stderr.splitlines()[-1]
-    assert UnsupportedNvflareError.__name__ in error
+    assert ImportError.__name__ in error
     assert "99.0.0" in error
     assert f"nvflare=={SUPPORTED_NVFLARE_VERSION}" in error
 
