@@ -45,9 +45,7 @@ class SingleRoundChain(SimRound):
             JSON.map(lambda value: json.dumps(value).encode()),
             st.fixed_dictionaries(
                 {
-                    "kind": st.sampled_from(
-                        ["proposal", "commit", "attestation", "identify", "digest", "address"]
-                    ),
+                    "kind": st.sampled_from(["sign", "identify", "digest", "address"]),
                     "message": st.fixed_dictionaries(
                         {"seal": DIGESTS},
                         optional={

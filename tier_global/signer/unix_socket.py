@@ -20,7 +20,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 from collegium.system.retry import call_with_retry
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
-from contracts.protocol.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
+from contracts.protocol.messages import Address, RoundNumber, TaskNumber
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.signer.signing import SignedRoundMessage, Signer
 
@@ -52,30 +52,15 @@ class SignIdentityRequest(_Wire):
     challenge: Digest
 
 
-class SignProposalRequest(_Wire):
-    """Request to sign a proposal."""
+class SignMessageRequest(_Wire):
+    """Request to sign a proposal, commitment or attestation. Their fields tell them apart."""
 
-    kind: Literal["proposal"] = "proposal"
-    message: Proposal
-
-
-class SignCommitRequest(_Wire):
-    """Request to sign a commitment."""
-
-    kind: Literal["commit"] = "commit"
-    message: Commit
-
-
-class SignAttestationRequest(_Wire):
-    """Request to sign an attestation."""
-
-    kind: Literal["attestation"] = "attestation"
-    message: Attestation
+    kind: Literal["sign"] = "sign"
+    message: SignedRoundMessage
 
 
 SignerRequest = Annotated[
-    AddressRequest | SignIdentityRequest | SignProposalRequest | SignCommitRequest | SignAttestationRequest,
-    Field(discriminator="kind"),
+    AddressRequest | SignIdentityRequest | SignMessageRequest, Field(discriminator="kind")
 ]
 _REQUEST_ADAPTER: TypeAdapter[SignerRequest] = TypeAdapter(SignerRequest)
 
@@ -153,12 +138,12 @@ def handle_request(request: bytes, signer: Signer) -> SignerResponse:
                 return SignerResponse(address=signer.address())
             case SignIdentityRequest():
                 return SignerResponse(signature=signer.identify(parsed.task, parsed.round, parsed.challenge))
-            case _:
-                reply = SignerResponse(signature=signer.sign(parsed.message))
+            case SignMessageRequest(message=message):
+                signature = signer.sign(message)
                 log.info(
-                    "%s signed, round %d of task %d", parsed.kind, parsed.message.round, parsed.message.task
+                    "%s signed, round %d of task %d", type(message).__name__, message.round, message.task
                 )
-                return reply
+                return SignerResponse(signature=signature)
     except NodeRefusalError as refusal:
         log.warning("%s refused (%s): %s", parsed.kind, refusal.code, refusal)
         return SignerResponse(refusal=refusal.code, reason=str(refusal))
@@ -187,20 +172,11 @@ class SocketSigner:
 
     def address(self) -> str:
         """Fetch the address of the signing key, or of its contract wallet, from the signer process."""
-        address = self._call(AddressRequest()).address
-        if address is None:
-            raise _unusable()
-        return address
+        return _require(self._call(AddressRequest()).address)
 
     def sign(self, message: SignedRoundMessage) -> str:
         """Have the signer process validate and sign a message; raise NodeRefusalError if it does not."""
-        match message:
-            case Proposal():
-                return self._signature(SignProposalRequest(message=message))
-            case Commit():
-                return self._signature(SignCommitRequest(message=message))
-            case Attestation():
-                return self._signature(SignAttestationRequest(message=message))
+        return _require(self._call(SignMessageRequest(message=message)).signature)
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
         """Have the signer process sign the coordinator's challenge to prove the node's identity.
@@ -213,13 +189,8 @@ class SocketSigner:
         Raises:
             NodeRefusalError: The round is not open, or the signer is unreachable.
         """
-        return self._signature(SignIdentityRequest(task=task, round=round_number, challenge=challenge))
-
-    def _signature(self, request: _Wire) -> str:
-        signature = self._call(request).signature
-        if signature is None:
-            raise _unusable()
-        return signature
+        request = SignIdentityRequest(task=task, round=round_number, challenge=challenge)
+        return _require(self._call(request).signature)
 
     def _call(self, request: _Wire) -> SignerResponse:
         return call_with_retry(
@@ -247,6 +218,12 @@ class SocketSigner:
 
 class _SignerUnavailableError(NodeRefusalError):
     """No signer is listening, or it closed the connection before responding."""
+
+
+def _require(value: str | None) -> str:
+    if value is None:
+        raise _unusable()
+    return value
 
 
 def _unusable() -> NodeRefusalError:

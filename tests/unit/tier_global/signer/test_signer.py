@@ -282,7 +282,7 @@ def send_raw(path: Path, request: bytes) -> bytes:
 
 def test_malformed_request_gets_a_short_error(rig: SignerRig, path: Path) -> None:
     with serving(rig, path):
-        for rubbish in (b"", b"\x00", b"[]", b'{"kind":"digest","digest":"0x00"}', b'{"kind":"proposal"}'):
+        for rubbish in (b"", b"\x00", b"[]", b'{"kind":"digest","digest":"0x00"}', b'{"kind":"sign"}'):
             reply = json.loads(send_raw(path, rubbish))
             assert reply["refusal"] == "malformed"
             assert reply["reason"]
