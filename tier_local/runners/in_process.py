@@ -7,7 +7,6 @@ import logging
 import shutil
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Literal, TypeVar
@@ -28,7 +27,7 @@ from tier_local.messages import (
     decode_reply,
     encode_request,
 )
-from tier_local.network import Network, Roster, Site
+from tier_local.network import Network, Site
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
 from tier_local.server.participants import Delivery
@@ -46,6 +45,7 @@ _HOSPITALS_FOLDER = ".hospitals"
 _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+OnProgress = Callable[[JobKind, int, int], None]
 
 
 class InProcessRunner:
@@ -55,7 +55,7 @@ class InProcessRunner:
         on_progress: Called with the kind of job, and the numbers of finished and of all steps or records.
     """
 
-    def __init__(self, on_progress: Callable[[JobKind, int, int], None] = lambda *_: None) -> None:
+    def __init__(self, on_progress: OnProgress = lambda *_: None) -> None:
         self._on_progress, self._cache = on_progress, SiteCache()
 
     def __call__(
@@ -66,23 +66,13 @@ class InProcessRunner:
         Raises:
             DeadlineExceededError: The deadline passed. It is checked between steps.
         """
-        work, monitor = out / _WORK_FOLDER, _JobMonitor(job, len(network.sites), out, self._on_progress)
-        hospitals = [_add_default_policy(network, site, job, out) for site in network.sites]
-        work.mkdir(mode=0o700, exist_ok=True)
-        files = {site.name: build_site_file(network, site, work) for site in hospitals}
-        roster = network.build_roster(job.deadline_unix_s)
-        sites, adapter = _LocalSites(job, roster, files, work, self._cache, monitor.update), None
+        sites, adapter = _LocalSites(network, job, out, self._cache, self._on_progress), None
         try:
-            outcome = sites.run(inputs)
-            if job.kind == "train" and not job.is_dry_run:
-                adapter = mmap_copy(work / RESULT_FILE)
-            monitor.finish()
+            outcome, adapter = sites.run(inputs)
         except _Cancelled as cancelled:
             raise DeadlineExceededError(str(cancelled)) from None
         except (InnerRoundError, ProtocolError) as error:
             outcome = Outcome.from_error(error)
-        finally:
-            shutil.rmtree(work, ignore_errors=True)
         _show_local_logs(
             out / _HOSPITALS_FOLDER, has_failed=bool(outcome.failure or outcome.dry_run_failures)
         )
@@ -139,21 +129,32 @@ def build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
     )
 
 
-@dataclass(frozen=True)
 class _LocalSites:
     """The sites of one job. Takes the place of NVFlare's controller, and delivers messages by a call."""
 
-    job: Job
-    roster: Roster
-    files: Mapping[str, SiteFile]
-    work: Path
-    cache: SiteCache
-    on_progress: Callable[[str, Progress], None]
-    heartbeats: Heartbeats = field(default_factory=Heartbeats)
+    def __init__(
+        self, network: Network, job: Job, out: Path, cache: SiteCache, on_progress: OnProgress
+    ) -> None:
+        self.job, self.work, self.heartbeats = job, out / _WORK_FOLDER, Heartbeats()
+        self._out, self._cache, self._on_progress = out, cache, on_progress
+        self._latest: dict[str, Progress] = {}
+        unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
+        self._write_progress(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
+        hospitals = [_add_default_policy(network, site, job, out) for site in network.sites]
+        self._files = {site.name: build_site_file(network, site, self.work) for site in hospitals}
+        self._roster = network.build_roster(job.deadline_unix_s)
 
-    def run(self, inputs: Mapping[str, Buffer]) -> Outcome:
-        """Run the job, leaving a trained adapter in the work folder. Raises `InnerRoundError`."""
-        return run_workflow(self.job, self.roster, inputs, self._send, self.work / RESULT_FILE)
+    def run(self, inputs: Mapping[str, Buffer]) -> tuple[Outcome, memoryview | None]:
+        """Return the job's outcome and any trained adapter's file. Raises `InnerRoundError`."""
+        job, result_file = self.job, self.work / RESULT_FILE
+        self.work.mkdir(mode=0o700, exist_ok=True)
+        try:
+            outcome = run_workflow(job, self._roster, inputs, self._send, result_file)
+            adapter = mmap_copy(result_file) if job.kind == "train" and not job.is_dry_run else None
+        finally:
+            shutil.rmtree(self.work, ignore_errors=True)
+        self._write_progress(self._last.model_copy(update={"stage": Stage.DONE, "done": self._last.total}))
+        return outcome, adapter
 
     def _send(self, delivery: Delivery[T]) -> dict[str, T | Failure]:
         replies: dict[str, T | Failure] = {}
@@ -174,46 +175,33 @@ class _LocalSites:
         return replies
 
     def _call(self, site: str, request: Request, transport: "_LocalTransport") -> Reply:
-        on_progress = partial(self.on_progress, site)
-        meta = handle_request(self.files[site], encode_request(request), transport, self.cache, on_progress)
+        on_progress = partial(self._update_progress, site)
+        meta = handle_request(self._files[site], encode_request(request), transport, self._cache, on_progress)
         reply = decode_reply(meta)
         self.heartbeats.record(decode_heartbeat(site, meta), reply)
         return reply
 
-
-class _Cancelled(BaseException):
-    """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
-
-
-class _JobMonitor:
-    """Writes a job's progress file, and cancels the job at its deadline."""
-
-    def __init__(
-        self, job: Job, sites: int, out: Path, on_progress: Callable[[JobKind, int, int], None]
-    ) -> None:
-        self._job, self._sites, self._out, self._on_progress = job, sites, out, on_progress
-        self._latest: dict[str, Progress] = {}
-        unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
-        self._write(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
-
-    def update(self, site: str, progress: Progress) -> None:
+    def _update_progress(self, site: str, progress: Progress) -> None:
+        """Write the job's progress file, or cancel the job at its deadline."""
         try:
-            check_deadline(self._job.deadline_unix_s)
+            check_deadline(self.job.deadline_unix_s)
         except DeadlineExceededError as error:
             raise _Cancelled(str(error)) from None
         self._latest[site] = progress
         known = self._latest.values()
         # The sites take turns. One that has not begun counts as average.
-        total = sum(each.total for each in known) * self._sites // len(known)
-        self._write(progress.model_copy(update={"done": sum(each.done for each in known), "total": total}))
+        total = sum(each.total for each in known) * len(self._files) // len(known)
+        done = sum(each.done for each in known)
+        self._write_progress(progress.model_copy(update={"done": done, "total": total}))
 
-    def finish(self) -> None:
-        self._write(self._last.model_copy(update={"stage": Stage.DONE, "done": self._last.total}))
-
-    def _write(self, progress: Progress) -> None:
+    def _write_progress(self, progress: Progress) -> None:
         self._last = progress
         progress.write(self._out / PROGRESS_FILE)
-        self._on_progress(self._job.kind, progress.done, progress.total)
+        self._on_progress(self.job.kind, progress.done, progress.total)
+
+
+class _Cancelled(BaseException):
+    """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
 
 
 class _LocalTransport:
