@@ -13,16 +13,16 @@ both supervisor and watchdog at once. The watchdog runs this file as a script, s
 library.
 
 Example:
-    with ProcessTree(exit_with_parent=parent_pid) as tree:
+    with ProcessTree() as tree:
         daemon = tree.start(["some", "daemon"])
     # No process of the tree is alive here.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import ctypes
+import json
 import os
 import shutil
 import signal
@@ -85,30 +85,15 @@ class ProcessTree:
 
     Args:
         grace_seconds: Time between SIGTERM and SIGKILL when the tree is stopped; 0 kills at once.
-        exit_with_parent: The pid of the supervisor's parent. When it dies, the supervisor is killed, and with
-            it the tree.
         scratch_folder: Removed by the watchdog if the supervisor dies without stopping the tree.
-
-    Raises:
-        ParentExitedError: The parent has already exited; nothing was started.
     """
 
-    def __init__(
-        self,
-        *,
-        grace_seconds: float = 0.0,
-        exit_with_parent: int | None = None,
-        scratch_folder: Path | None = None,
-    ) -> None:
-        if exit_with_parent is not None:
-            die_with_parent(exit_with_parent, signal.SIGKILL)
+    def __init__(self, *, grace_seconds: float = 0.0, scratch_folder: Path | None = None) -> None:
         self._grace_seconds = grace_seconds
         self.identity = uuid.uuid4().hex
         watched, self._lifeline = os.pipe()
-        command = [sys.executable, "-I", __file__, "--tree", self.identity, "--lifeline", str(watched)]
-        command += ["--grace-seconds", str(grace_seconds)]
-        if scratch_folder is not None:
-            command += ["--scratch-folder", str(scratch_folder)]
+        arguments = [self.identity, watched, grace_seconds, scratch_folder]
+        command = [sys.executable, "-I", __file__, json.dumps(arguments, default=str)]
         try:
             # A new session keeps Ctrl-C away from the watchdog.
             self._watchdog = subprocess.Popen(
@@ -271,21 +256,16 @@ def _read_environment(pid: int) -> bytes:
         time.sleep(_EXEC_POLL_SECONDS)
 
 
-def _run_watchdog() -> None:
-    parser = argparse.ArgumentParser(description="Kill a process tree when its supervisor dies.")
-    parser.add_argument("--tree", required=True)
-    parser.add_argument("--lifeline", type=int, required=True)
-    parser.add_argument("--grace-seconds", type=float, required=True)
-    parser.add_argument("--scratch-folder", type=Path)
-    arguments = parser.parse_args()
+def _run_watchdog(identity: str, lifeline: int, grace_seconds: float, scratch_folder: str | None) -> None:
+    """Kill a process tree when its supervisor dies."""
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(ignored, signal.SIG_IGN)
     # Nothing is ever written to the pipe, so this returns when the supervisor's end closes.
-    os.read(arguments.lifeline, 1)
-    kill_tree(arguments.tree, arguments.grace_seconds, exclude=(os.getpid(),))
-    if arguments.scratch_folder is not None:
-        shutil.rmtree(arguments.scratch_folder, ignore_errors=True)
+    os.read(lifeline, 1)
+    kill_tree(identity, grace_seconds, exclude=(os.getpid(),))
+    if scratch_folder is not None:
+        shutil.rmtree(scratch_folder, ignore_errors=True)
 
 
 if __name__ == "__main__":
-    _run_watchdog()
+    _run_watchdog(*json.loads(sys.argv[1]))

@@ -19,6 +19,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import exit_on_error, fail, progress_bars
 from collegium.machine.errors import translate_errors
 from collegium.system.privileges import UnsafePathError, become_owner, require_root_only
+from collegium.system.processes import die_with_parent
 from tier_local.errors import InnerRoundError, InvalidInputError
 
 DEFAULT_JOB_SECONDS = 3600.0
@@ -145,7 +146,9 @@ def serve(
 
     with exit_on_error(translate_errors):
         become_owner(kit)
-    participant.serve(Kit.load(kit), exit_with_parent)
+    if exit_with_parent is not None:  # Only now, because changing the user cancels it.
+        die_with_parent(exit_with_parent, signal.SIGKILL)
+    participant.serve(Kit.load(kit))
 
 
 def parse_named_files(pairs: Sequence[str], option: str, reserved: Sequence[str]) -> dict[str, Path]:

@@ -45,16 +45,12 @@ _RESTART_SECONDS = 5.0
 _DAY_SECONDS = 86_400.0
 
 
-def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
-    """Run an NVFlare server or site in a sandbox until SIGTERM, SIGINT or SIGHUP, then stop its processes.
+def serve(kit: Kit) -> None:
+    """Run a kit's NVFlare server or site in a sandbox until SIGTERM, SIGINT or SIGHUP, then stop it.
 
     Installs handlers for these signals, locks the kit against a second instance, and logs to `collegium.log`
     in the kit's folder. NVFlare is restarted when it exits, as a site does if a busy server ignores its
     registration.
-
-    Args:
-        kit: The startup kit of the server or site.
-        exit_with_parent: Id of a process whose exit also stops NVFlare, or None.
 
     Raises:
         InvalidInputError: The kit is an admin's, lacks the site's settings, is already running or has an
@@ -71,7 +67,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         has_settled = False
         while True:
             started_s = time.monotonic()
-            with ProcessTree(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
+            with ProcessTree(grace_seconds=_GRACE_SECONDS) as tree:
                 exit_code = _run(kit, tree, signals, launcher_environment)
             if exit_code is None:
                 return

@@ -28,9 +28,10 @@ time.sleep(600)
 SUPERVISOR = f"""
 import os, sys, time
 from pathlib import Path
-from collegium.system.processes import ProcessTree
-parent = os.getppid() if "exit" in sys.argv else None
-tree = ProcessTree(exit_with_parent=parent, scratch_folder=Path(sys.argv[1]))
+from collegium.system.processes import ProcessTree, die_with_parent
+if "exit" in sys.argv:
+    die_with_parent(os.getppid(), 9)
+tree = ProcessTree(scratch_folder=Path(sys.argv[1]))
 for _ in range(2):
     tree.start([sys.executable, "-c", {DAEMON!r}], start_new_session=True)
 while len(tree.members()) < 4:
@@ -39,16 +40,16 @@ print(tree.identity, os.getpid(), flush=True)
 time.sleep(600)
 """
 
-# A supervisor that prints its pid and creates a tree only after its parent has died.
+# A supervisor that prints its pid and follows its parent only after that has died.
 LATE_SUPERVISOR = """
 import os, pathlib, sys, time
 parent = os.getppid()
 print("-", os.getpid(), flush=True)
 while os.getppid() == parent:
     time.sleep(0.01)
-from collegium.system.processes import ParentExitedError, ProcessTree
+from collegium.system.processes import ParentExitedError, die_with_parent
 try:
-    ProcessTree(exit_with_parent=parent)
+    die_with_parent(parent)
 except ParentExitedError as gone:
     pathlib.Path(sys.argv[1], "said").write_text(str(gone))
 """
@@ -241,7 +242,7 @@ def test_command_exits_with_its_parent_even_during_imports() -> None:
 
 @pytest.mark.parametrize("pid", [pytest.param(os.getpid(), id="own"), 1, (1 << 22) - 1, 1 << 40, 0, -1])
 def test_only_the_direct_parent_is_watched(pid: int) -> None:
-    script = f"from collegium.system.processes import ProcessTree; ProcessTree(exit_with_parent={pid})"
+    script = f"from collegium.system.processes import die_with_parent; die_with_parent({pid})"
     # Started through an intermediate process, so that this test's pid is not the parent's either.
     between = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {script!r}])"
     done = subprocess.run(
