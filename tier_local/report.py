@@ -35,25 +35,34 @@ Loss = Annotated[float, Field(allow_inf_nan=False)] | None
 class _Report(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
+    task_digest: Digest
+    network: str
+    seconds: float
+
     def write(self, folder: Path) -> None:
         """Write ``report.json`` into ``folder``."""
         atomic_write(folder / REPORT_FILE, (self.model_dump_json(indent=2) + "\n").encode())
 
 
-class TrainReport(_Report):
+class RoundReport(_Report):
+    """What the reports of training and of evaluation have in common."""
+
+    parent_digest: Digest
+    sites: int
+    """Number of sites whose replies were aggregated."""
+    sites_left_out: dict[SiteName, ExclusionReason]
+    records: int
+    """Their training or held-out records."""
+    traffic: Traffic = Traffic()
+    """Bytes of the files that the network's server sent to its sites and received from them."""
+
+
+class TrainReport(RoundReport):
     """The report of a training job."""
 
     kind: Literal["train"] = "train"
-    task_digest: Digest
-    network: str
-    parent_digest: Digest
     adapter_digest: Digest
     adapter_bytes: int
-    sites: int
-    """Number of sites whose updates were aggregated."""
-    sites_left_out: dict[SiteName, ExclusionReason]
-    records: int
-    """Training records of these hospitals."""
     records_too_long: int
     """Records skipped because they exceed the task's or a hospital's length limit."""
     trainer: str
@@ -80,33 +89,20 @@ class TrainReport(_Report):
     """
     last_loss_nats: Loss
     """The same over the last quarter of the last inner round."""
-    traffic: Traffic = Traffic()
-    """Bytes of the files that the network's server sent to its sites and received from them."""
-    seconds: float
 
 
-class EvaluateReport(_Report):
+class EvaluateReport(RoundReport):
     """The report of an evaluation job: held-out losses of the parent and the candidate adapters."""
 
     kind: Literal["evaluate"] = "evaluate"
-    task_digest: Digest
-    network: str
-    parent_digest: Digest
     candidates: dict[str, Digest]
     """The candidates that were sent as files."""
     recipes: dict[str, Recipe] = {}
     """The candidates that the sites computed from a round's proposals."""
     losses_nats: dict[str, Loss]
     """The loss of `parent` and of every candidate."""
-    sites: int
-    """Number of sites whose records were evaluated."""
-    sites_left_out: dict[SiteName, ExclusionReason]
-    records: int
     strata: int
     """Number of strata with sums of their own and enough records. A classification task has none."""
-    traffic: Traffic = Traffic()
-    """Bytes of the files that the network's server sent to its sites and received from them."""
-    seconds: float
 
 
 class SiteLosses(BaseModel):
@@ -125,11 +121,8 @@ class CrossSiteReport(_Report):
     """The report of a cross-site evaluation: the site × model matrix of held-out losses."""
 
     kind: Literal["cross_site"] = "cross_site"
-    task_digest: Digest
-    network: str
     models: dict[str, Digest]
     sites: dict[SiteName, SiteLosses]
-    seconds: float
 
 
 class Stage(StrEnum):

@@ -182,9 +182,12 @@ def read_training_result(out: Path) -> TrainingResult:
     try:
         with (out / "adapter.safetensors").open("rb") as file:
             adapter = map_file(file)
+        with (out / "report.json").open("rb") as file:
+            report = file.read(MAX_REPORT_BYTES + 1)
     except OSError as error:
-        raise InnerJobError("the inner job produced no adapter") from error
-    report = _read_report(out)
+        raise InnerJobError("the inner job produced no adapter or no report", str(error)) from error
+    if len(report) > MAX_REPORT_BYTES:
+        raise InnerJobError(f"the inner job's report has more than {MAX_REPORT_BYTES} bytes")
     try:
         counts = _ReportedCounts.model_validate_json(report)
     except ValueError as error:
@@ -194,14 +197,3 @@ def read_training_result(out: Path) -> TrainingResult:
 
 def _describe(error: InnerJobError | OSError) -> str:
     return error.detail if isinstance(error, InnerJobError) else str(error)
-
-
-def _read_report(out: Path) -> bytes:
-    try:
-        with (out / "report.json").open("rb") as file:
-            report = file.read(MAX_REPORT_BYTES + 1)
-    except OSError as error:
-        raise InnerJobError("the inner job produced no report") from error
-    if len(report) > MAX_REPORT_BYTES:
-        raise InnerJobError(f"the inner job's report has more than {MAX_REPORT_BYTES} bytes")
-    return report

@@ -28,7 +28,7 @@ from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalErro
 from tier_local.files import make_output_folder, mmap_copy, read_user_text
 from tier_local.models import model_cache as models
 from tier_local.network import Network
-from tier_local.report import ADAPTER_FILE, CrossSiteReport, EvaluateReport, TrainReport
+from tier_local.report import ADAPTER_FILE, CrossSiteReport, EvaluateReport, RoundReport, TrainReport
 from tier_local.rules import Rule
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.production import run_deployed
@@ -92,14 +92,9 @@ def train(
         raise JobFailedError("the job ended without an adapter")
     training = spec.training
     report = TrainReport(
-        task_digest=spec.digest,
-        network=network.name,
-        parent_digest=job.parent_digest,
+        **dict(_summarize(network, job, result)),
         adapter_digest=sha256_digest(result.adapter),
         adapter_bytes=len(result.adapter),
-        sites=len(result.outcome.sites),
-        sites_left_out=result.outcome.sites_left_out,
-        records=result.outcome.records,
         records_too_long=result.outcome.records_too_long,
         trainer=training.trainer,
         precision=spec.base_model.precision,
@@ -116,8 +111,6 @@ def train(
         trained_tokens=result.outcome.trained_tokens,
         first_loss_nats=result.outcome.losses_nats["first"],
         last_loss_nats=result.outcome.losses_nats["last"],
-        traffic=result.outcome.traffic,
-        seconds=round(result.seconds, 3),
     )
     atomic_write(out / ADAPTER_FILE, result.adapter)
     report.write(out)
@@ -135,22 +128,28 @@ def evaluate(
     """
     spec, result = job.spec, run_job(network, job, files, out, runner)
     report = EvaluateReport(
-        task_digest=spec.digest,
-        network=network.name,
-        parent_digest=job.parent_digest,
+        **dict(_summarize(network, job, result)),
         candidates={name: each for name, each in job.candidates.items() if isinstance(each, str)},
         recipes=job.recipes,
         losses_nats=result.outcome.losses_nats,
-        sites=len(result.outcome.sites),
-        sites_left_out=result.outcome.sites_left_out,
-        records=result.outcome.records,
         strata=result.outcome.strata,
-        traffic=result.outcome.traffic,
-        seconds=round(result.seconds, 3),
     )
     report.write(out)
     log_round_metrics(network, spec, job.round_number, report)
     return report
+
+
+def _summarize(network: Network, job: Job, result: JobResult) -> RoundReport:
+    return RoundReport(
+        task_digest=job.spec.digest,
+        network=network.name,
+        seconds=round(result.seconds, 3),
+        parent_digest=job.parent_digest,
+        sites=len(result.outcome.sites),
+        sites_left_out=result.outcome.sites_left_out,
+        records=result.outcome.records,
+        traffic=result.outcome.traffic,
+    )
 
 
 def cross_evaluate(
