@@ -101,10 +101,11 @@ class _PendingRequest:
     sent_s: float
 
 
+@dataclass
 class Coordinator:
     """Drives one round from its current phase until it closes.
 
-    Args:
+    Attributes:
         task: The task's number.
         round_number: The round's number within the task.
         hub: Client of the hub's API.
@@ -117,45 +118,36 @@ class Coordinator:
         registered_only: Accept a connection only as the node that its Flower key is registered for.
     """
 
-    def __init__(
-        self,
-        task: int,
-        round_number: int,
-        *,
-        hub: HttpHub,
-        mailbox: Mailbox,
-        domain: Domain,
-        clock: Clock,
-        journal: Journal,
-        node_id_cache: NodeIdCache,
-        folder: Path,
-        registered_only: bool = False,
-    ) -> None:
-        self._task = task
-        self._round = round_number
-        self._hub = hub
-        self._mailbox = mailbox
-        self._domain = domain
-        self._clock = clock
-        self._journal = journal
-        signers = SignatureVerifier(hub)
+    task: int
+    round_number: int
+    hub: HttpHub
+    mailbox: Mailbox
+    domain: Domain
+    clock: Clock
+    journal: Journal
+    node_id_cache: NodeIdCache
+    folder: Path
+    registered_only: bool = False
+
+    def __post_init__(self) -> None:
+        signers = SignatureVerifier(self.hub)
         self._roster = Roster(
-            task,
-            round_number,
-            domain,
-            mailbox,
+            self.task,
+            self.round_number,
+            self.domain,
+            self.mailbox,
             signers,
-            clock,
-            node_id_cache,
-            registered_only=registered_only,
+            self.clock,
+            self.node_id_cache,
+            self.registered_only,
         )
-        self._aggregates = AggregatePublisher(hub, folder, clock)
-        self._absences = AbsenceReporter(hub, clock)
-        self._communication = CommunicationReporter(hub, clock)
-        self._relay = Relay(hub, domain, clock, signers, self._absences)
+        self._aggregates = AggregatePublisher(self.hub, self.folder, self.clock)
+        self._absences = AbsenceReporter(self.hub, self.clock)
+        self._communication = CommunicationReporter(self.hub, self.clock)
+        self._relay = Relay(self.hub, self.domain, self.clock, signers, self._absences)
         self._waiting: dict[str, _PendingRequest] = {}
         self._last_sent_s: dict[tuple[str, Stage], float] = {}
-        self._failures = Backoff[tuple[str, Stage]](clock)
+        self._failures = Backoff[tuple[str, Stage]](self.clock)
         self._given_up: set[tuple[str, Stage]] = set()
         self._grants: dict[str, str] = {}
         self._deadline_unix_s = 0
@@ -175,25 +167,25 @@ class Coordinator:
             HubUnavailableError: The hub was unreachable for too long.
             HubRejectedError: The hub does not know the round or denies access to it.
         """
-        seen_s = in_time_s = entered_s = self._clock.monotonic_s()
+        seen_s = in_time_s = entered_s = self.clock.monotonic_s()
         phase: Phase | None = None
         while True:
-            now_s = self._clock.monotonic_s()
+            now_s = self.clock.monotonic_s()
             try:
-                view = self._hub.round(self._task, self._round)
+                view = self.hub.round(self.task, self.round_number)
                 seen_s, self._deadline_unix_s = now_s, view.deadline_unix_s
                 self._detect_reorganisation(view)
                 if view.phase != phase:
                     phase, entered_s = view.phase, now_s
                     self._grace_deadline_s = now_s + min(OPENING_GRACE_S, self._left_s() / 4)
-                    log.info("round %d of task %d is in phase %s", self._round, self._task, phase.label)
+                    log.info("round %d of task %d is in phase %s", self.round_number, self.task, phase.label)
                 # Store before submitting attestations, which may end the round and this process.
                 is_stored = self._aggregates.store(view)
                 if view.phase.closed:
                     # After a task's last round, no later coordinator would store the aggregate.
                     if is_stored or view.phase is not Phase.FINAL or now_s - entered_s > HUB_TIMEOUT_S:
                         return view.phase
-                    self._clock.sleep(TICK_S)
+                    self.clock.sleep(TICK_S)
                     continue
                 if self._left_s() >= 0:
                     in_time_s = now_s
@@ -203,12 +195,12 @@ class Coordinator:
                     )
                 self._tick(view)
                 if self._is_waiting_for_work(view):
-                    self._mailbox.wait(REPLY_WAIT_S)
+                    self.mailbox.wait(REPLY_WAIT_S)
             except HubUnavailableError as error:
                 log.warning("%s", error)
                 if now_s - seen_s > HUB_TIMEOUT_S and self._left_s() < 0:
                     raise
-            self._clock.sleep(TICK_S)
+            self.clock.sleep(TICK_S)
 
     def _detect_reorganisation(self, view: RoundResponse) -> None:
         """Start over with all nodes if the chain has left the state that their replies were for."""
@@ -223,7 +215,7 @@ class Coordinator:
 
     def _tick(self, view: RoundResponse) -> None:
         self._roster.identify_new_connections()
-        for delivery in self._mailbox.collect():
+        for delivery in self.mailbox.collect():
             self._handle_delivery(delivery)
         # Report first: the last attestation ends the round and this process.
         self._communication.report(view)
@@ -250,7 +242,7 @@ class Coordinator:
         match view.phase:
             case Phase.TRAINING:
                 yield Stage.TRAIN, view.waiting_for
-            case Phase.OPENING if self._clock.monotonic_s() >= self._grace_deadline_s:
+            case Phase.OPENING if self.clock.monotonic_s() >= self._grace_deadline_s:
                 yield Stage.OPEN, view.waiting_for
             case Phase.COMMITTING:
                 eligible = [node for node in view.voters if not self._has_given_up(node, Stage.COMMIT)]
@@ -284,9 +276,9 @@ class Coordinator:
                 log.warning("%s: cannot get a grant for %s: %s", stage, node, refusal)
                 self._back_off((node, stage))
                 continue
-            if message_id := self._mailbox.send(request, connection):
+            if message_id := self.mailbox.send(request, connection):
                 log.info("%s: request sent to %s", stage, node)
-                self._last_sent_s[node, stage] = now_s = self._clock.monotonic_s()
+                self._last_sent_s[node, stage] = now_s = self.clock.monotonic_s()
                 self._waiting[message_id] = _PendingRequest(node, stage, connection, now_s)
 
     def _should_send(self, node: str, stage: Stage, connection: int) -> bool:
@@ -300,7 +292,7 @@ class Coordinator:
             or self._has_given_up(node, stage)
         )
         is_long_ago = (
-            self._clock.monotonic_s() - self._last_sent_s.get((node, stage), -REQUEST_INTERVAL_S)
+            self.clock.monotonic_s() - self._last_sent_s.get((node, stage), -REQUEST_INTERVAL_S)
             >= REQUEST_INTERVAL_S
         )
         return not (waits or settled) and is_long_ago and self._failures.is_ready((node, stage))
@@ -310,10 +302,10 @@ class Coordinator:
 
     def _build_request(self, stage: Stage, node: str) -> Request:
         if stage is Stage.REVEAL:
-            return RevealRequest(task=self._task, round=self._round)
+            return RevealRequest(task=self.task, round=self.round_number)
         if node not in self._grants:
-            self._grants[node] = self._hub.grant(self._task, self._round, node)
-        return _REQUEST_TYPES[stage](task=self._task, round=self._round, grant=self._grants[node])
+            self._grants[node] = self.hub.grant(self.task, self.round_number, node)
+        return _REQUEST_TYPES[stage](task=self.task, round=self.round_number, grant=self._grants[node])
 
     # Replies
 
@@ -370,7 +362,7 @@ class Coordinator:
         self._failures.record_failure(key, max_s=max(REQUEST_INTERVAL_S, self._left_s() / 4))
 
     def _left_s(self) -> float:
-        return self._deadline_unix_s - self._clock.now_unix_s()
+        return self._deadline_unix_s - self.clock.now_unix_s()
 
     def _forget_older_connections(self, node: str) -> None:
         """Drop requests pending on a reconnected node's old connections; they will get no reply."""
@@ -384,12 +376,12 @@ class Coordinator:
 
     def _write_journal(self, pending: _PendingRequest, delivery: Delivery) -> None:
         reply = delivery.reply
-        seconds = self._clock.monotonic_s() - pending.sent_s
+        seconds = self.clock.monotonic_s() - pending.sent_s
         log.info("%s: %s replied after %.1f s", pending.stage, pending.node, seconds)
-        self._journal.write(
+        self.journal.write(
             JournalEntry(
-                task=self._task,
-                round=self._round,
+                task=self.task,
+                round=self.round_number,
                 stage=pending.stage,
                 node=pending.node,
                 seconds=round(seconds, 3),

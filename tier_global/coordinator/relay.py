@@ -50,10 +50,11 @@ class NodeReply:
     reply: Reply
 
 
+@dataclass
 class Relay:
     """Queue of one round's replies on their way to the hub.
 
-    Args:
+    Attributes:
         hub: Client of the hub's API.
         domain: EIP-712 domain of the Rounds contract.
         clock: Time source for backoff and resubmission.
@@ -61,20 +62,14 @@ class Relay:
         absences: Is told about every refused reply.
     """
 
-    def __init__(
-        self,
-        hub: HttpHub,
-        domain: Domain,
-        clock: Clock,
-        signers: SignatureVerifier,
-        absences: AbsenceReporter,
-    ) -> None:
-        self._hub = hub
-        self._domain = domain
-        self._clock = clock
-        self._signers = signers
-        self._absences = absences
-        self._backoff = Backoff[tuple[str, Stage]](clock)
+    hub: HttpHub
+    domain: Domain
+    clock: Clock
+    signers: SignatureVerifier
+    absences: AbsenceReporter
+
+    def __post_init__(self) -> None:
+        self._backoff = Backoff[tuple[str, Stage]](self.clock)
         self._waiting: list[NodeReply] = []
         self._submitted: dict[tuple[str, Stage], tuple[NodeReply, float]] = {}
         self._refused: set[tuple[str, Stage]] = set()
@@ -139,7 +134,7 @@ class Relay:
         Call only for a reply that has not appeared on chain.
         """
         entry, submitted_s = self._submitted.get((node, stage), (None, 0.0))
-        if entry and self._clock.monotonic_s() - submitted_s > RESUBMIT_AFTER_S:
+        if entry and self.clock.monotonic_s() - submitted_s > RESUBMIT_AFTER_S:
             del self._submitted[node, stage]
             self._waiting.append(entry)
 
@@ -151,7 +146,7 @@ class Relay:
         """
         entry, _ = self._submitted.pop((node, Stage.TRAIN), (None, 0.0))
         sealed = entry.reply if entry else None
-        if isinstance(sealed, TrainReply) and self._hub.has_artifact(sealed.opening.adapter_digest):
+        if isinstance(sealed, TrainReply) and self.hub.has_artifact(sealed.opening.adapter_digest):
             reply = OpenReply(task=sealed.task, round=sealed.round, opening=sealed.opening)
             self.add(NodeReply(node, Stage.OPEN, reply))
 
@@ -160,7 +155,7 @@ class Relay:
         try:
             self._check(entry, view)
             message, signature = get_round_message(reply)
-            self._hub.submit(message, signature, reply.opening if isinstance(reply, TrainReply) else None)
+            self.hub.submit(message, signature, reply.opening if isinstance(reply, TrainReply) else None)
         except (ProtocolError, HubRejectedError) as refusal:
             log.warning("%s: the reply of %s was refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _STALE_STATE_CODES:
@@ -168,14 +163,14 @@ class Relay:
                 self._backoff.record_failure((node, stage))
             else:
                 self._refused.add((node, stage))
-            self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.REPLY_REJECTED)
+            self.absences.record(node, STAGE_PHASES[stage], AbsenceReason.REPLY_REJECTED)
         else:
             log.info("%s: the reply of %s was submitted", stage, node)
-            self._submitted[node, stage] = (entry, self._clock.monotonic_s())
+            self._submitted[node, stage] = (entry, self.clock.monotonic_s())
 
     def _check(self, entry: NodeReply, view: RoundResponse) -> None:
-        if not self._signers.is_node(entry.node):
+        if not self.signers.is_node(entry.node):
             raise HubRejectedError(f"{entry.node} is not a node", 404, "unknown_node")
-        signed = check_reply(entry.reply, entry.node, view, self._domain)
-        if signed is not None and not self._signers.has_signed(entry.node, *signed):
+        signed = check_reply(entry.reply, entry.node, view, self.domain)
+        if signed is not None and not self.signers.has_signed(entry.node, *signed):
             raise InvalidMessageError(f"the signature does not match the signing key of {entry.node}")

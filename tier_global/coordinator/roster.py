@@ -24,10 +24,11 @@ class _Challenge:
     challenge: str
 
 
+@dataclass
 class Roster:
     """The identities of the connected nodes during one round.
 
-    Args:
+    Attributes:
         task: The task's number.
         round_number: The round's number within the task.
         domain: EIP-712 domain whose chain ID is part of the signed text.
@@ -38,30 +39,21 @@ class Roster:
         registered_only: Accept a connection only as the node that its Flower key is registered for.
     """
 
-    def __init__(
-        self,
-        task: int,
-        round_number: int,
-        domain: Domain,
-        mailbox: Mailbox,
-        signers: SignatureVerifier,
-        clock: Clock,
-        node_id_cache: NodeIdCache,
-        *,
-        registered_only: bool,
-    ) -> None:
-        self._registered_only = registered_only
+    task: int
+    round_number: int
+    domain: Domain
+    mailbox: Mailbox
+    signers: SignatureVerifier
+    clock: Clock
+    node_id_cache: NodeIdCache
+    registered_only: bool
+
+    def __post_init__(self) -> None:
         self._registered: Mapping[int, str] = {}
-        self._task = task
-        self._round = round_number
-        self._domain = domain
-        self._mailbox = mailbox
-        self._signers = signers
         self._challenges: dict[str, _Challenge] = {}
         self._impostors: set[int] = set()
-        self._failures = Backoff[int](clock)
-        self._node_id_cache = node_id_cache
-        self._nodes_by_connection = node_id_cache.read()
+        self._failures = Backoff[int](self.clock)
+        self._nodes_by_connection = self.node_id_cache.read()
         self._connections_by_node = {
             node: connection for connection, node in self._nodes_by_connection.items()
         }
@@ -97,7 +89,7 @@ class Roster:
         Also drops cached identities that contradict the registered keys. Connections that gave a false
         identity are not asked again.
         """
-        self._registered = self._mailbox.connected()
+        self._registered = self.mailbox.connected()
         self._forget_contradicted_hints()
         waiting = {pending.connection for pending in self._challenges.values()}
         known = waiting | self._nodes_by_connection.keys() | self._impostors
@@ -142,9 +134,7 @@ class Roster:
         self._verified.add(pending.connection)
         self._nodes_by_connection[pending.connection] = reply.node
         self._connections_by_node[reply.node] = pending.connection
-        self._node_id_cache.write(
-            {connection: node for node, connection in self._connections_by_node.items()}
-        )
+        self.node_id_cache.write({connection: node for node, connection in self._connections_by_node.items()})
         return reply.node
 
     def owns(self, message_id: str) -> bool:
@@ -161,16 +151,16 @@ class Roster:
 
     def _may_be(self, connection: int, node: str) -> bool:
         """Return whether the Flower key registrations allow the connection to be this node."""
-        return not self._registered_only or self._registered.get(connection) == node
+        return not self.registered_only or self._registered.get(connection) == node
 
     def _send_challenge(self, connection: int) -> None:
         challenge = "0x" + secrets.token_bytes(32).hex()
-        request = IdentifyRequest(task=self._task, round=self._round, challenge=challenge)
-        if message_id := self._mailbox.send(request, connection):
+        request = IdentifyRequest(task=self.task, round=self.round_number, challenge=challenge)
+        if message_id := self.mailbox.send(request, connection):
             self._challenges[message_id] = _Challenge(connection, challenge)
 
     def _has_signed(self, reply: IdentifyReply, pending: _Challenge) -> bool:
         text = build_identity_text(
-            self._domain.chain_id, reply.node, self._task, self._round, pending.challenge
+            self.domain.chain_id, reply.node, self.task, self.round_number, pending.challenge
         )
-        return self._signers.has_signed(reply.node, personal_digest(text), reply.signature)
+        return self.signers.has_signed(reply.node, personal_digest(text), reply.signature)

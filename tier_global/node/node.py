@@ -84,10 +84,11 @@ class _StageContext:
     deadline_unix_s: float
 
 
+@dataclass
 class Node:
     """Handles the coordinator's requests. All lasting state is in the database and the state folder.
 
-    Args:
+    Attributes:
         signer: Signs the node's messages.
         chain: The node's own view of the chain.
         inner: Runs training and evaluation in the network.
@@ -97,25 +98,17 @@ class Node:
         clock: Time source.
     """
 
-    def __init__(
-        self,
-        signer: Signer,
-        chain: JsonRpcChainView,
-        inner: InnerProcess,
-        store_factory: Callable[[str], Store],
-        database: NodeDatabase,
-        state_folder: Path,
-        clock: Clock,
-    ) -> None:
-        self._signer = signer
-        self._address = signer.node
-        self._checks = NodeChecks(self._address, chain, clock)
-        self._chain = chain
-        self._inner = inner
-        self._store_factory = store_factory
-        self._database = database
-        self._state_folder = state_folder
-        self._clock = clock
+    signer: Signer
+    chain: JsonRpcChainView
+    inner: InnerProcess
+    store_factory: Callable[[str], Store]
+    database: NodeDatabase
+    state_folder: Path
+    clock: Clock
+
+    def __post_init__(self) -> None:
+        self._address = self.signer.node
+        self._checks = NodeChecks(self._address, self.chain, self.clock)
 
     def handle(self, request: Request) -> Reply:
         """Carry out one request of the round coordinator (identify, train, open, commit, reveal or attest).
@@ -142,7 +135,7 @@ class Node:
             reason = "the node failed; see its log for details"
             return self._refuse(request, "node_failed", reason, f"{type(error).__name__}: {error}")
         with _ignore_database_errors():
-            self._database.clear_failure(request.task, request.round, Stage(request.stage))
+            self.database.clear_failure(request.task, request.round, Stage(request.stage))
         return reply
 
     def _dispatch(self, request: Request) -> Reply:
@@ -172,32 +165,32 @@ class Node:
         # Store only the node's own failures, not invalid requests.
         if AbsenceReason.from_code(code) is not AbsenceReason.REFUSED:
             with _ignore_database_errors():
-                self._database.record_failure(request.task, request.round, stage, code, detail)
+                self.database.record_failure(request.task, request.round, stage, code, detail)
         return RefusalReply(task=request.task, round=request.round, code=code, reason=reason[:500])
 
     def _await_turn(self, request: WorkRequest, stage: Stage) -> RoundView:
         """Wait for the stage's phase, and refuse unless the chain would accept this node's message in it."""
         view = self._checks.await_phase(request, stage)
-        self._checks.require_signing_key(self._signer.address())
+        self._checks.require_signing_key(self.signer.address())
         self._checks.require_drawn(view)
         return view
 
     def _folder(self, request: WorkRequest) -> RoundFolder:
         return RoundFolder(
-            self._state_folder,
+            self.state_folder,
             request.task,
             request.round,
-            self._store_factory(request.grant),
+            self.store_factory(request.grant),
             partial(self._count, request, "outer"),
         )
 
     def _lineage(self, request: WorkRequest) -> Lineage:
-        return Lineage(request.task, self._chain, self._database)
+        return Lineage(request.task, self.chain, self.database)
 
     def _count(self, request: WorkRequest, tier: Tier, traffic: Traffic) -> None:
         activity: Activity = "training" if isinstance(request, TrainRequest | OpenRequest) else "voting"
         with _ignore_database_errors():
-            self._database.add_traffic(request.task, request.round, tier, activity, traffic)
+            self.database.add_traffic(request.task, request.round, tier, activity, traffic)
 
     def _work_reply_fields(self, request: WorkRequest, files: RoundFiles) -> dict[str, Any]:
         """Return the fields common to every ``WorkReply``."""
@@ -206,7 +199,7 @@ class Node:
             "round": request.round,
             "fetched_bytes": files.fetched_bytes,
             "stored_bytes": files.stored_bytes,
-            "communication": self._database.communication(request.task, request.round),
+            "communication": self.database.communication(request.task, request.round),
         }
 
     def _run_once(
@@ -218,10 +211,10 @@ class Node:
     ) -> tuple[Stored, RoundFiles]:
         """Return the stage's stored result, after doing the work if there is none, and the round's files."""
         folder, key = self._folder(request), (request.task, request.round, view.context)
-        if (stored := self._database.find(kind, *key)) is None:
+        if (stored := self.database.find(kind, *key)) is None:
             with self._stage_context(request, view, folder) as work:
                 # Another process may have finished the work while this one waited for it.
-                stored = self._database.find(kind, *key) or self._database.store(run(work), *key)
+                stored = self.database.find(kind, *key) or self.database.store(run(work), *key)
         return stored, folder.files
 
     @contextmanager
@@ -231,7 +224,7 @@ class Node:
         """Lock the stage against other processes, and load the round's spec and verified parent."""
         stage, spec_digest = Stage(request.stage), self._checks.approved_spec_digest(request.task)
         deadline_unix_s = self._checks.work_deadline_unix_s(view)
-        with folder.stage_lock(stage, deadline_unix_s, self._clock):
+        with folder.stage_lock(stage, deadline_unix_s, self.clock):
             folder.files.remove_partial()
             folder.adopt(spec_digest)
             spec = folder.files.spec(spec_digest)
@@ -259,8 +252,8 @@ class Node:
             # Stable across retries, so that a job is never run twice.
             purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
             # The position in the learning rate schedule, which aborted rounds do not advance.
-            round_number=self._chain.task(task).rounds_played + 1,
-            policy_digest=self._chain.approved_policy_digest(task, self._address),
+            round_number=self.chain.task(task).rounds_played + 1,
+            policy_digest=self.chain.approved_policy_digest(task, self._address),
         )
         return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}
 
@@ -271,7 +264,7 @@ class Node:
             task=request.task,
             round=request.round,
             node=self._address,
-            signature=self._signer.identify(request.task, request.round, request.challenge),
+            signature=self.signer.identify(request.task, request.round, request.challenge),
         )
 
     # Training
@@ -280,7 +273,7 @@ class Node:
         view = self._await_turn(request, Stage.TRAIN)
         stored, files = self._run_once(request, view, StoredProposal, self._run_training)
         proposal = stored.opening.proposal(view.parent_digest)
-        signature = self._signer.sign(proposal)
+        signature = self.signer.sign(proposal)
         _upload_sealed_files(stored, files)
         return TrainReply(
             **self._work_reply_fields(request, files),
@@ -291,9 +284,9 @@ class Node:
         )
 
     def _run_training(self, work: _StageContext) -> StoredProposal:
-        started_unix_s = self._clock.now_unix_s()
+        started_unix_s = self.clock.now_unix_s()
         with work.folder.work_folder(Stage.TRAIN) as out:
-            trained = self._inner.train(*self._build_job(work, "train", {}), out)
+            trained = self.inner.train(*self._build_job(work, "train", {}), out)
         self._count(work.request, "inner", trained.traffic)
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
@@ -309,12 +302,12 @@ class Node:
             adapter_digest=digest,
             report_digest=sha256_digest(trained.report),
         )
-        seconds = {"train": self._clock.now_unix_s() - started_unix_s}
+        seconds = {"train": self.clock.now_unix_s() - started_unix_s}
         return StoredProposal(opening=opening, report=report, seconds=seconds)
 
     def _open(self, request: OpenRequest) -> OpenReply:
         view = self._checks.await_phase(request, Stage.OPEN)
-        stored = self._database.find(StoredProposal, request.task, request.round, view.context)
+        stored = self.database.find(StoredProposal, request.task, request.round, view.context)
         if stored is None:
             raise NodeRefusalError("not_sealed", "this node has no sealed proposal in this round")
         files = self._folder(request).files
@@ -329,7 +322,7 @@ class Node:
         return CommitReply(
             **self._work_reply_fields(request, files),
             commit=stored.commit,
-            signature=self._signer.sign(stored.commit),
+            signature=self.signer.sign(stored.commit),
             seconds=stored.seconds,
         )
 
@@ -339,7 +332,7 @@ class Node:
             load_proposal_entry(files, work.spec, work.parent, proposal.node, proposal.adapter_digest)
             for proposal in work.view.proposals
         ]
-        started_unix_s = self._clock.now_unix_s()
+        started_unix_s = self.clock.now_unix_s()
         scored = score_proposals(
             files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
         )
@@ -355,7 +348,7 @@ class Node:
             commit=reveal.commit(),
             reveal=reveal,
             losses_nats=scored.losses_nats,
-            seconds={"evaluate": self._clock.now_unix_s() - started_unix_s},
+            seconds={"evaluate": self.clock.now_unix_s() - started_unix_s},
         )
 
     def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> dict[str, float]:
@@ -365,14 +358,14 @@ class Node:
             work, "evaluate", {each.name: each.recipe or each.digest for each in others}
         )
         with work.folder.work_folder(work.stage) as scratch:
-            result = self._inner.evaluate(job, files, scratch / "out")
+            result = self.inner.evaluate(job, files, scratch / "out")
         self._count(work.request, "inner", result.traffic)
         parent = Candidate(PARENT, work.parent.digest)
         return {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
 
     def _reveal(self, request: RevealRequest) -> RevealReply:
         view = self._checks.await_phase(request, Stage.REVEAL)
-        stored = self._database.find(StoredVote, request.task, request.round, view.context)
+        stored = self.database.find(StoredVote, request.task, request.round, view.context)
         if stored is None or not any(
             each.node == self._address and (each.revealed or each.commitment == stored.commit.commitment)
             for each in view.votes
@@ -390,16 +383,16 @@ class Node:
         return AttestReply(
             **self._work_reply_fields(request, files),
             attestation=stored.attestation,
-            signature=self._signer.sign(stored.attestation),
+            signature=self.signer.sign(stored.attestation),
             seconds=stored.seconds,
         )
 
     def _build_attestation(self, work: _StageContext) -> StoredAttestation:
-        started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
+        started_unix_s, request, parent_digest = self.clock.now_unix_s(), work.request, work.parent.digest
         accepted = [proposal for proposal in work.view.proposals if proposal.accepted]
         # Keep the file: it is the next round's parent.
         digest = self._lineage(request).aggregate(work.folder.files, work.spec, request.round, work.view)
-        losses_nats: Mapping[str, float] = self._database.losses_nats(request.task, request.round)
+        losses_nats: Mapping[str, float] = self.database.losses_nats(request.task, request.round)
         candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted, digest)
         if not {parent_digest, candidate.digest} <= losses_nats.keys():
             losses_nats = self._evaluate(work, [candidate])
@@ -411,7 +404,7 @@ class Node:
             aggregate_digest=digest,
             score_micronats=improvement_micronats(losses_nats[parent_digest], losses_nats[candidate.digest]),
         )
-        seconds = {"attest": self._clock.now_unix_s() - started_unix_s}
+        seconds = {"attest": self.clock.now_unix_s() - started_unix_s}
         return StoredAttestation(attestation=attestation, seconds=seconds)
 
 

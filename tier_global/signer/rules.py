@@ -13,6 +13,7 @@ what a seal hides either: the chain opens a seal only with the round's own paren
 
 import logging
 import sqlite3
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
@@ -77,10 +78,11 @@ class SignatureLog:
         return stored
 
 
+@dataclass
 class ValidatingSigner:
     """``Signer`` that validates each message against the chain and never signs conflicting ones.
 
-    Args:
+    Attributes:
         signer: The signer that holds the key.
         domain: EIP-712 domain of the Rounds contract.
         chain: The signer's own view of the chain.
@@ -88,24 +90,19 @@ class ValidatingSigner:
         signature_log: The log of signed messages.
     """
 
-    def __init__(
-        self,
-        signer: Signer,
-        domain: Domain,
-        chain: JsonRpcChainView,
-        clock: Clock,
-        signature_log: SignatureLog,
-    ) -> None:
-        self.node = signer.node
-        self._signer = signer
-        self._domain = domain
-        self._chain = chain
-        self._signature_log = signature_log
-        self._checks = NodeChecks(signer.node, chain, clock)
+    signer: Signer
+    domain: Domain
+    chain: JsonRpcChainView
+    clock: Clock
+    signature_log: SignatureLog
+
+    def __post_init__(self) -> None:
+        self.node = self.signer.node
+        self._checks = NodeChecks(self.signer.node, self.chain, self.clock)
 
     def address(self) -> str:
         """Return the address of the signing key, or of the contract wallet that it signs for."""
-        return self._signer.address()
+        return self.signer.address()
 
     def sign(self, message: SignedRoundMessage) -> str:
         """Check a proposal, commitment or attestation against the chain, and return its EIP-712 signature.
@@ -119,9 +116,9 @@ class ValidatingSigner:
             ChainUnavailableError: The chain cannot be read.
         """
         self._validate(message)
-        digest = format_digest(message.digest(self._domain))
+        digest = format_digest(message.digest(self.domain))
         try:
-            stored = self._signature_log.store(message, digest)
+            stored = self.signature_log.store(message, digest)
         except sqlite3.Error as error:
             log.warning("cannot write the signature log: %s", error)
             raise NodeRefusalError("signer_unavailable", "the signature log cannot be written") from error
@@ -131,7 +128,7 @@ class ValidatingSigner:
                 f"another {type(message).__name__.lower()} was already signed for round {message.round} "
                 f"of task {message.task}",
             )
-        return self._signer.sign(message)
+        return self.signer.sign(message)
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
         """Sign the round coordinator's random challenge to prove the node's identity, if the round is open.
@@ -145,15 +142,15 @@ class ValidatingSigner:
             NodeRefusalError: The round is not open.
             ChainUnavailableError: The chain cannot be read.
         """
-        phase = self._chain.round(task, round_number).phase
+        phase = self.chain.round(task, round_number).phase
         if phase is Phase.NONE or phase.closed:
             raise NodeRefusalError("wrong_phase", f"round {round_number} of task {task} is not open")
-        return self._signer.identify(task, round_number, challenge)
+        return self.signer.identify(task, round_number, challenge)
 
     def _validate(self, message: SignedRoundMessage) -> None:
         if message.node != self.node:
             raise NodeRefusalError("foreign_node", f"this signer is for {self.node}, not for {message.node}")
-        view = self._chain.round(message.task, message.round)
+        view = self.chain.round(message.task, message.round)
         wanted = _PHASES[type(message)]
         if view.phase is not wanted:
             raise NodeRefusalError(
@@ -163,6 +160,6 @@ class ValidatingSigner:
         if message.context != view.context:
             raise NodeRefusalError("wrong_context", "the message's context differs from the round's")
         self._checks.require_drawn(view)
-        if self.node not in self._chain.task(message.task).approved:
+        if self.node not in self.chain.task(message.task).approved:
             raise NodeRefusalError("not_approved", f"{self.node} has not approved task {message.task}")
         self._checks.require_signing_key(self.address())
