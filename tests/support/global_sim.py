@@ -52,7 +52,7 @@ from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
 from tier_global.coordinator.mailbox import Delivery
-from tier_global.coordinator.node_id_cache import NodeIdCache
+from tier_global.coordinator.roster import NodeIdCache
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase, StoredVote
 from tier_global.node.inner import EvaluationResult, TrainingResult

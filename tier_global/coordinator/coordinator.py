@@ -25,14 +25,12 @@ from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
 from contracts.protocol.phase import Phase
-from tier_global.coordinator.absences import AbsenceReporter
 from tier_global.coordinator.aggregates import AggregatePublisher
-from tier_global.coordinator.communication import CommunicationReporter
 from tier_global.coordinator.journal import Journal, JournalEntry
 from tier_global.coordinator.mailbox import Delivery, Mailbox
-from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.coordinator.relay import NodeReply, Relay
-from tier_global.coordinator.roster import Roster
+from tier_global.coordinator.reporters import AbsenceReporter, CommunicationReporter
+from tier_global.coordinator.roster import NodeIdCache, Roster
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.errors import RoundOverdueError
 from tier_global.rounds.checks import DELIVERY_MARGIN_S

@@ -14,8 +14,8 @@ from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
-from tier_global.coordinator.absences import AbsenceReporter
 from tier_global.coordinator.reply_checks import check_reply
+from tier_global.coordinator.reporters import AbsenceReporter
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import (
     OpenReply,

@@ -1,21 +1,53 @@
 """Maps connections to node addresses by having each new connection sign a random challenge."""
 
+import json
 import logging
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.clock import Clock
+from collegium.system.files import atomic_write
 from collegium.system.retry import Backoff
 from contracts.protocol.messages import Domain
 from contracts.protocol.signatures import personal_digest
 from tier_global.coordinator.mailbox import Delivery, Mailbox
-from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import IdentifyReply, IdentifyRequest, build_identity_text
 
 log = logging.getLogger("collegium.coordinator")
+
+
+class NodeIdCache:
+    """Node addresses by connection, in a JSON file that outlives a coordinator.
+
+    It lets later rounds skip identification. An entry is only a hint: a reply counts only if it carries the
+    signature of the intended node. A restarted node gets a new connection, and must identify itself again.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def read(self) -> dict[int, str]:
+        """Read the cached node addresses by Flower node ID; empty if the file is missing or unreadable."""
+        try:
+            return {
+                int(connection): str(node) for connection, node in json.loads(self._path.read_bytes()).items()
+            }
+        except FileNotFoundError:
+            return {}
+        except (OSError, ValueError, AttributeError) as error:
+            log.warning("the node ID cache cannot be read: %s", error)
+            return {}
+
+    def write(self, nodes_by_connection: Mapping[int, str]) -> None:
+        """Atomically replace the JSON file of node addresses by Flower node ID; only log I/O errors."""
+        try:
+            atomic_write(self._path, json.dumps(nodes_by_connection).encode(), is_private=True)
+        except OSError as error:
+            log.warning("the node ID cache cannot be written: %s", error)
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from collegium.system.files import locked_folder
 from contracts.protocol.deployment import Deployment
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import Journal
-from tier_global.coordinator.node_id_cache import NodeIdCache
+from tier_global.coordinator.roster import NodeIdCache
 from tier_global.errors import SetupError
 from tier_global.flower_patches.reply_fetcher import ReplyFetcher
 from tier_global.logs import configure_logging

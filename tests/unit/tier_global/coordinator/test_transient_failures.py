@@ -21,9 +21,9 @@ from tests.support.global_sim import (
     SimStore,
     TickingClock,
 )
-from tier_global.coordinator.absences import REPORT_INTERVAL_S, AbsenceReporter
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.coordinator.journal import Journal
+from tier_global.coordinator.reporters import REPORT_INTERVAL_S, AbsenceReporter
 from tier_global.errors import InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase
 from tier_global.rounds.checks import HOLD_S, NodeChecks

@@ -10,7 +10,7 @@ from contracts.digests import sha256_digest
 from tests.support.errors import raises_invalid_adapter
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
-from tier_global.coordinator.node_id_cache import NodeIdCache
+from tier_global.coordinator.roster import NodeIdCache
 from tier_global.errors import NodeRefusalError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.round_folder import RoundFolder
