@@ -1,4 +1,4 @@
-"""Entry point of a job's process on the server or at a site; the first argument says which.
+"""Entry point of a job's process on the server or at a site; the kit says which.
 
 Replaces: running NVFlare's `runner_process` or `worker_process` module directly.
 
@@ -10,7 +10,6 @@ Tests: `tests/unit/tier_local/nvflare/test_server_memory.py` and
 `tests/integration/tier_local/runners/test_production.py`.
 """
 
-import argparse
 import os
 import sys
 import threading
@@ -26,6 +25,7 @@ from tier_local.errors import InnerRoundError
 from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.main_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.nvflare.patches.filtered_cell import apply_patches
+from tier_local.provisioning.kit import Role
 from tier_local.site.policy.resources import hide_gpus
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import load_site_file
@@ -37,22 +37,21 @@ _ABORT_CHECK_SECONDS = 1.0
 def main() -> int:
     """Apply Collegium's security patches to NVFlare, run one job's process, and return the exit code.
 
-    The first command-line argument is `site` or `server`. A site starts importing torch in the background,
-    after hiding the GPUs if its policy permits none. The server blocks the import of torch, to save memory.
+    A site starts importing torch in the background, after hiding the GPUs if its policy permits none. The
+    server blocks the import of torch, to save memory.
     """
     reduce_full_collections()
-    role = sys.argv.pop(1)
     kit = load_kit_from_arguments()
     apply_patches(kit)
     register_driver(kit, "job")
     patch(waiter_utils, "_SMALL_WAIT", "aa87a92b60f8").replace(_ABORT_CHECK_SECONDS)
-    if role == "site":
+    if kit.role is Role.SITE:
         from nvflare.private.fed.app.client import worker_process as process
 
         # Finish the imports that both threads need before the second thread starts.
         import tier_local.nvflare.executor  # noqa: F401
 
-        _preload_learner(_site_name())
+        _preload_learner(kit.name)
     else:
         # At the end of a job NVFlare would import torch, only to clean up tensor downloads that we never
         # make.
@@ -69,13 +68,6 @@ def main() -> int:
         main_func=process.main, run_dir=run_folder, shutdown_grace_time=0, args=arguments
     )
     return int(code or 0)
-
-
-def _site_name() -> str:
-    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    parser.add_argument("-c", required=True)
-    name: str = parser.parse_known_args()[0].c
-    return name
 
 
 def _preload_learner(site: str) -> None:

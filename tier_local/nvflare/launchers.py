@@ -32,7 +32,7 @@ class ServerJobLauncher(ServerProcessJobLauncher):  # type: ignore[misc] # NVFla
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """Return the command line that starts a job's server process with Collegium's NVFlare patches."""
-        return _build_command(super().get_command, job_meta, fl_ctx, "server")
+        return _build_command(super().get_command, job_meta, fl_ctx)
 
 
 class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare ships no types
@@ -52,15 +52,13 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """Return the command line that starts a job's site process with Collegium's NVFlare patches."""
-        return _build_command(super().get_command, job_meta, fl_ctx, "site")
+        return _build_command(super().get_command, job_meta, fl_ctx)
 
 
-def _build_command(
-    get_command: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str
-) -> str:
+def _build_command(get_command: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
     """Return NVFlare's command with our module, and with paths quoted for shell-style splitting."""
     arguments = fl_ctx.get_prop(FLContextKey.JOB_PROCESS_ARGS)
-    arguments[JobProcessArgs.EXE_MODULE] = ("-m", f"{_MODULE} {role}")
+    arguments[JobProcessArgs.EXE_MODULE] = ("-m", _MODULE)
     for name in arguments.keys() & _PATHS:
         option, path = arguments[name]
         arguments[name] = (option, shlex.quote(path))
