@@ -141,6 +141,20 @@ def wait_for_lock(file: IO[Any] | int) -> None:
     fcntl.flock(file, fcntl.LOCK_EX)
 
 
+def read_untrusted_file(path: Path, max_bytes: int = 8 << 20) -> bytes:
+    """Read the last ``max_bytes`` of a file that a sandboxed process could replace with a symlink or a pipe.
+
+    Raises:
+        OSError: The file is unreadable, a symlink or a pipe.
+    """
+    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    try:
+        size_bytes = os.fstat(descriptor).st_size
+        return os.pread(descriptor, min(max_bytes, size_bytes), max(0, size_bytes - max_bytes))
+    finally:
+        os.close(descriptor)
+
+
 def try_lock(file: IO[Any] | int, *, shared: bool = False) -> bool:
     """Lock an open file or descriptor without waiting. Closing it releases the lock.
 

@@ -6,16 +6,14 @@ not quoted.
 """
 
 import logging
-import os
 from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import atomic_write
+from collegium.system.files import atomic_write, read_untrusted_file
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE, SiteHeartbeat
 
 HEARTBEAT_FOLDER = "sites"
-_MAX_BYTES = 1 << 23
 
 log = logging.getLogger("collegium.node")
 
@@ -47,16 +45,3 @@ def load_heartbeat(folder: Path, site: str) -> SiteHeartbeat | None:
         return SiteHeartbeat.model_validate_json(read_untrusted_file(folder / f"{site}.json"))
     except (OSError, ValidationError):
         return None
-
-
-def read_untrusted_file(path: Path) -> bytes:
-    """Read up to 8 MiB of a file without following a symlink or blocking on a pipe.
-
-    Raises:
-        OSError: The file is unreadable or is a symlink.
-    """
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    try:
-        return os.read(descriptor, min(_MAX_BYTES, os.fstat(descriptor).st_size))
-    finally:
-        os.close(descriptor)

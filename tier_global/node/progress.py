@@ -10,8 +10,8 @@ from pathlib import Path
 
 from pydantic import BaseModel, NonNegativeInt, ValidationError
 
+from collegium.system.files import read_untrusted_file
 from contracts.api.status import MAX_JOBS, JobProgress
-from tier_global.node.heartbeat import read_untrusted_file
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 _PROGRESS_FILES = ("rounds/*/*/progress.json", "rounds/*/*/out/progress.json")

@@ -1,7 +1,6 @@
 """The operations on a hospital's site that the CLI and the REST API share. None returns a record."""
 
 import json
-import os
 import shutil
 import tempfile
 import time
@@ -20,7 +19,7 @@ from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import Check
-from collegium.system.files import atomic_writer, locked_folder, sync_folder
+from collegium.system.files import atomic_writer, locked_folder, read_untrusted_file, sync_folder
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
@@ -696,15 +695,9 @@ def _get_fixed_fields(policy: Policy) -> tuple[str, str, set[str]]:
 
 
 def _read_site_file(path: Path) -> bytes:
-    """Read the end of a file that a sandboxed job can write, and could replace with a symlink or a FIFO."""
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    except FileNotFoundError:
-        return b""
-    try:
-        return os.pread(descriptor, _MAX_READ_BYTES, max(0, os.fstat(descriptor).st_size - _MAX_READ_BYTES))
-    finally:
-        os.close(descriptor)
+    with suppress(FileNotFoundError):
+        return read_untrusted_file(path, _MAX_READ_BYTES)
+    return b""
 
 
 def _read_site_model(model: type[_Model], path: Path) -> _Model | None:
