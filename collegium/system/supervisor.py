@@ -75,9 +75,9 @@ class Program:
 class RestartPolicy:
     """Exponential backoff between restarts: the delay doubles after each exit."""
 
-    initial_delay_s: float
-    max_delay_s: float
-    reset_after_s: float
+    initial_delay_s: float = 5.0
+    max_delay_s: float = 60.0
+    reset_after_s: float = 600.0
     """Uptime after which the delay returns to ``initial_delay_s``."""
     fatal_exit_codes: Collection[int] = ()
     """Exit codes that a restart cannot fix; they stop all programs."""

@@ -25,9 +25,6 @@ from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
 _STOP_GRACE_S = 8.0
-_RESTART_POLICY = RestartPolicy(
-    initial_delay_s=5.0, max_delay_s=60.0, reset_after_s=600.0, fatal_exit_codes=[ExitCode.BAD_INPUT]
-)
 _HOST = "127.0.0.1"
 _LOCK_FILE = "running"
 _STARTUP_HASH_FILE = "startup-settings.hash"
@@ -58,7 +55,7 @@ def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[s
         )
         for name, command in commands.items()
     ]
-    return supervise(programs, _RESTART_POLICY)
+    return supervise(programs, RestartPolicy(fatal_exit_codes=[ExitCode.BAD_INPUT]))
 
 
 def build_supernode_commands(config: NodeConfig) -> dict[str, list[str]]:

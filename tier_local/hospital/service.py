@@ -14,9 +14,6 @@ from tier_local.provisioning.hospital import format_missing_certificate_message,
 from tier_local.runners.participant import LOG_FILE, serve
 
 _CERTIFICATE_POLL_S = 1.0
-_RESTART_POLICY = RestartPolicy(
-    initial_delay_s=5.0, max_delay_s=60.0, reset_after_s=600.0, fatal_exit_codes=[ExitCode.BAD_INPUT]
-)
 
 
 def run_site(hospital: Hospital) -> None:
@@ -44,4 +41,4 @@ def supervise_services(hospital: Hospital, *, with_site: bool) -> int:
     if with_site:
         options = ("--only=site", f"--config={hospital.file}", f"--parent={os.getpid()}")
         programs.append(Program("the site", [str(COLLEGIUM_PROGRAM), "hospital", "start", *options]))
-    return supervise(programs, _RESTART_POLICY)
+    return supervise(programs, RestartPolicy(fatal_exit_codes=[ExitCode.BAD_INPUT]))
