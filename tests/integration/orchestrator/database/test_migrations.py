@@ -1,7 +1,6 @@
 """Migrations produce the models' schema and leave a database of another version untouched."""
 
 import json
-import shutil
 from hashlib import sha256
 from pathlib import Path
 
@@ -21,6 +20,10 @@ from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, re
 from tests.support.databases import Databases, all_rows
 
 SCHEMAS = {
+    "0106": "fd7aeef56e8d5209",
+    "0107": "cde6c81ad812cbdd",
+    "0108": "49d8f18c9c926317",
+    "0109": "96818c9171f399c2",
     "0110": "93882798accce07d",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
@@ -67,22 +70,27 @@ def test_no_table_changes_without_a_migration() -> None:
     assert sha256(str(schema).encode()).hexdigest()[:16] == SCHEMAS[revisions()[-1]]
 
 
-def test_a_pending_migration_is_applied(
-    tmp_path: Path, databases: Databases, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    current = migrate(url := databases.empty(tmp_path))
-    scripts = tmp_path / "migrations"
-    shutil.copytree("orchestrator/migrations", scripts)
-    (scripts / "versions/9000_next.py").write_text(
-        f"from alembic import op\nrevision, down_revision = '9000', '{current}'\n"
-        "def upgrade(): op.execute('CREATE TABLE added AS SELECT 1 AS id')\n"
-    )
-    monkeypatch.setattr("orchestrator.migrations.migrate._SCRIPTS", str(scripts))
-    monkeypatch.setattr("orchestrator.migrations.revision.files", lambda _: scripts)
-    assert not is_migrated(url)
-    assert migrate(url) == "9000"
-    assert is_migrated(url)
-    assert all_rows(url)["added"] == [(1,)]
+def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, databases: Databases) -> None:
+    migrate(url := databases.empty(tmp_path))
+    engine = open_engine(url)
+    with engine.begin() as connection:
+        for column in (
+            "contacts.version",
+            "sites.version",
+            "webhooks.node",
+            "webhooks.signer",
+            "evaluations.metrics",
+            "spec_metadata.plugin_digest",
+        ):
+            connection.exec_driver_sql("ALTER TABLE {} DROP COLUMN {}".format(*column.split(".")))
+        connection.exec_driver_sql("ALTER TABLE spec_metadata ADD COLUMN early_stopping JSON")
+        connection.exec_driver_sql("DROP TABLE round_aggregates")
+        connection.exec_driver_sql("DROP TABLE template_statistics")
+        connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")
+    migrate(url)
+    with engine.begin() as connection:
+        assert compare_metadata(MigrationContext.configure(connection), all_tables()) == []
+    engine.dispose()
 
 
 def test_every_table_is_defined_in_a_tables_module() -> None:
