@@ -113,7 +113,7 @@ def render_unit(
         SystemSetupError: A path or argument contains a control character.
     """
     command = [f"{'!' if starts_as_root else ''}{COLLEGIUM_PROGRAM}", *arguments]
-    paths = (*writable, *readable, COLLEGIUM_PROGRAM.parent, sys.executable)
+    paths = (*writable, *readable, COLLEGIUM_PROGRAM.parent, Path(sys.executable))
     is_at_home = any(Path(os.path.realpath(path)).is_relative_to(home) for path in paths for home in _HOMES)
     lines = [
         "# Put changes into a drop-in: systemctl edit.",
