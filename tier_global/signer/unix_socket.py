@@ -139,10 +139,8 @@ def handle_request(request: bytes, signer: Signer) -> SignerResponse:
             case SignIdentityRequest():
                 return SignerResponse(signature=signer.identify(parsed.task, parsed.round, parsed.challenge))
             case SignMessageRequest(message=message):
-                signature = signer.sign(message)
-                log.info(
-                    "%s signed, round %d of task %d", type(message).__name__, message.round, message.task
-                )
+                signature, kind = signer.sign(message), type(message).__name__.lower()
+                log.info("%s signed, round %d of task %d", kind, message.round, message.task)
                 return SignerResponse(signature=signature)
     except NodeRefusalError as refusal:
         log.warning("%s refused (%s): %s", parsed.kind, refusal.code, refusal)
