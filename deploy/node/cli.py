@@ -130,7 +130,8 @@ def init(
     if summary.ca_fingerprint:
         lines += ["", "Tell your hospitals the CA fingerprint:", f"  {summary.ca_fingerprint}"]
     lines += installation.describe_next_steps()
-    return CommandResult({**vars(summary), "config": str(settings_file)}, "\n".join(lines))
+    service = {"api_url": config.api.url if config.api else None, "has_proxy": config.proxy_url is not None}
+    return CommandResult({**vars(summary), **service, "config": str(settings_file)}, "\n".join(lines))
 
 
 def _read_checked(file: str | Path) -> str:
