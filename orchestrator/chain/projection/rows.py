@@ -70,14 +70,17 @@ def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[Projection
         if ours is None or (theirs.table_index, theirs.key) < (ours.table_index, ours.key):
             return f"{theirs}: the row is missing"
         found, wanted = _with_fields(ours), _with_fields(theirs)
-        column = next(name for name, value in wanted.items() if found.get(name) != value)
-        return f"{ours}: {column} is {found.get(column)!r}, but {wanted[column]!r} on chain"
+        for column, value in wanted.items():
+            if found.get(column) != value:
+                return f"{ours}: {column} is {found.get(column)!r}, but {value!r} on chain"
     return None
 
 
 def _with_fields(row: ProjectionRow) -> dict[str, object]:
     """Return a row's document fields before its columns, so that a difference names one field."""
     try:
-        return {**json.loads(str(row.values.get("body", "{}"))), **row.values}
+        fields = json.loads(str(row.values.get("body", "{}")))
+        # Another version may have stored the same fields in another order.
+        return {**fields, **row.values, "body": json.dumps(fields, sort_keys=True)}
     except (ValueError, TypeError):
         return dict(row.values)

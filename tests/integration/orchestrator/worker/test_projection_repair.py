@@ -145,7 +145,17 @@ def edited(kind: str, old: str, new: str) -> str:
     return f"UPDATE chain_documents SET body = replace(body, '{old}', '{new}') WHERE kind = '{kind}'"
 
 
+def test_order_of_a_documents_fields_is_no_difference(rig: Rig, repairs: Repairs) -> None:
+    rig.start_task()
+    rig.round_in("training")
+    before = dump(rig)
+    execute(rig, edited("round", '"task":1,"round":1', '"round":1,"task":1'))
+    assert dump(rig) != before
+    assert repairs.new().first_difference()[0] is None
+
+
 TAMPERING = (
+    (edited("council", "{", '{"extra":1,'), ": body is "),
     (edited("round", '"phase":7', '"phase":3'), ": phase is 3, but 7"),
     (edited("task", "{", "no JSON"), "chain_documents, kind task, key 0000000001, block "),
     ("DELETE FROM chain_documents WHERE kind = 'round'", ": the row is missing"),
