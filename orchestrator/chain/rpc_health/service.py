@@ -3,6 +3,7 @@
 import json
 import logging
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 from sqlalchemy import delete
@@ -79,11 +80,14 @@ class RpcHealthCheck:
             unit.execute(delete(EndpointHealth))
             unit.add_all(results)
 
-    def _probe_all(self) -> list[EndpointProbe]:
-        # A client for each endpoint, so that failover hides no fault.
+    @cached_property
+    def _clients(self) -> dict[str, Rpc]:
+        """One client per endpoint, so that failover hides no fault. Each remembers which log filter works."""
         pairs = zip(self.pool.names, self.pool.all, strict=True)
-        clients = {name: Rpc(EndpointPool([endpoint]), timeout_s=_TIMEOUT_S) for name, endpoint in pairs}
-        probes = [self._probe(name, rpc) for name, rpc in clients.items()]
+        return {name: Rpc(EndpointPool([endpoint]), timeout_s=_TIMEOUT_S) for name, endpoint in pairs}
+
+    def _probe_all(self) -> list[EndpointProbe]:
+        probes = [self._probe(name, rpc) for name, rpc in self._clients.items()]
         healthy = [
             each for each in probes if each.error is None and each.chain_id == self.deployment.chain_id
         ]
@@ -95,7 +99,7 @@ class RpcHealthCheck:
         for probe in healthy:
             try:
                 probe.block_digests = digest_blocks(
-                    clients[probe.name], self.deployment, range(first, last + 1)
+                    self._clients[probe.name], self.deployment, range(first, last + 1)
                 )
             except ChainError as error:
                 probe.error = error
