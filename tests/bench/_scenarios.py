@@ -62,7 +62,7 @@ class Scenario:
 
     def draft(self, **options: Any) -> collegium.Task:
         """Return the unedited draft with the scenario's seed. The tiny form has one round of one epoch."""
-        task = collegium.draft(self.pooled, kind=self.kind, site="site", **options)
+        task = collegium.draft(self.pooled, kind=self.kind, site_column="site", **options)
         task = task.update(training={"seed": self.seed})
         return task.update(rounds=1, training={"epochs": 1.0}) if TINY else task
 

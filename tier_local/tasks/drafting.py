@@ -57,6 +57,7 @@ def draft(
     model_cache: str | Path = DEFAULT_CACHE,
     warn: Callable[[str], None] = logger.warning,
     columns: Mapping[str, str] | None = None,
+    site_column: str | None = None,
     **roles: str | Sequence[str],
 ) -> Task:
     """Return a task whose settings suit a model and a sample of data.
@@ -80,9 +81,9 @@ def draft(
         model_cache: The folder of base models and plugins.
         warn: Receives guesses and doubts. Default: they are logged.
         columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
-            `target`, `inputs`, `patient`, `site` and others. The task remembers them. The site's column is
-            no input of the model; an empty name says that there is none.
-        **roles: `columns` as keywords.
+            `target`, `inputs`, `patient` and others. The task remembers them.
+        site_column: Names each row's hospital, and is no input of the model. Empty if there is none.
+        **roles: The other `columns` as keywords.
 
     Raises:
         InvalidInputError: The data, the model and the options do not fit together.
@@ -97,6 +98,10 @@ def draft(
         raise InvalidInputError("--delta needs --epsilon")
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
+    if "site" in roles:
+        raise InvalidInputError("draft has no keyword site; pass site_column, as to simulate")
+    if site_column is not None:
+        roles["site"] = site_column
     cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
@@ -163,7 +168,7 @@ def _separate_sites(
         if site := header.find(name for name in _SITE_COLUMNS if header.find([name]) not in taken):
             warn(
                 f"{site!r} is taken for the site column, so the model does not read it; "
-                'to undo, pass --column site= (in Python, site="")'
+                'to undo, pass --column site= (in Python, site_column="")'
             )
     elif site and not header.find([site]):
         raise InvalidInputError(f"{files[0].path} has no site column {site!r}")

@@ -68,7 +68,7 @@ def flip(rows: Rows) -> Rows:
 def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: Path) -> None:
     sites = {"a": make_table(300, 1), "b": make_table(300, 2), "odd": flip(make_table(300, 3))}
     rows = [row | {"site": name} for name, own in sites.items() for row in own]
-    drafted = collegium.draft(rows, kind=KIND, site="site", rounds=3)
+    drafted = collegium.draft(rows, kind=KIND, site_column="site", rounds=3)
     run = collegium.simulate(
         drafted, rows, personalize=True, baselines=["odd"], out=tmp_path / "run", threads=1
     )

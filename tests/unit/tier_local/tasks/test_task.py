@@ -58,7 +58,9 @@ def test_the_site_column_is_no_input(table: Task) -> None:
     assert table.check(make_table(9)).sites == []
     with pytest.raises(InvalidInputError, match="no site column"):
         table.check(POOLED, {"site": "Klinik"})
-    reading = collegium.draft(POOLED, kind=TABLE, site="")
+    with pytest.raises(InvalidInputError, match="site_column"):
+        collegium.draft(POOLED, kind=TABLE, site="hospital")
+    reading = collegium.draft(POOLED, kind=TABLE, site_column="")
     assert "Hospital" in reading.spec.data.columns
     with pytest.raises(InvalidInputError, match="reads the site column"):
         reading.check(POOLED, {"site": "Hospital"})
