@@ -57,7 +57,7 @@ def test_the_site_column_is_no_input(table: Task) -> None:
     assert (checked.sites, list(checked.rejected)) == (["B", "C", "A"], ["site: empty"])
     assert table.check(make_table(9)).sites == []
     with pytest.raises(InvalidInputError, match="no site column"):
-        table.check(POOLED, {"site": "Klinik"})
+        table.check(POOLED, {"site_column": "Klinik"})
     with pytest.raises(InvalidInputError, match="site_column"):
         collegium.draft(POOLED, kind=TABLE, site="hospital")
     reading = collegium.draft(POOLED, kind=TABLE, site_column="")
@@ -128,7 +128,9 @@ def test_too_little_noise_is_refused(tmp_path: Path) -> None:
         collegium.draft(POOLED, kind=TABLE, epsilon=1).update(privacy=noise).build(tmp_path)
 
 
-@pytest.mark.parametrize("options", [{"epochs": 3}, {"lable": "label"}, {"site": "Klinik"}, {"epsilon": 0}])
+@pytest.mark.parametrize(
+    "options", [{"epochs": 3}, {"lable": "label"}, {"site_column": "Klinik"}, {"epsilon": 0}]
+)
 def test_a_mistaken_argument_is_named(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidInputError, match=next(iter(options))):
         collegium.draft(POOLED, kind=TABLE, **options)
