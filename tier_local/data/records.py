@@ -105,6 +105,10 @@ class _Line(_Part):
     @abstractmethod
     def to_record(self, stratum: int) -> Record: ...
 
+    @staticmethod
+    @abstractmethod
+    def export(record: Record, data: Data) -> dict[str, Any]: ...
+
 
 class _FieldsLine(_Line):
     fields: dict[str, Any]
@@ -121,6 +125,11 @@ class _FieldsLine(_Line):
     def to_record(self, stratum: int) -> Record:
         return Record((), stratum, self.patient_hash, self.fields)
 
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        assert record.fields is not None
+        return {column: record.fields[column] for column in data.columns}
+
 
 class _TextLine(_Line):
     text: StrictStr
@@ -133,6 +142,10 @@ class _TextLine(_Line):
     def to_record(self, stratum: int) -> Record:
         return Record((Message(role="user", content=self.text),), stratum, self.patient_hash)
 
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        return {"text": record.messages[0].content}
+
 
 class _ClassificationLine(_TextLine):
     label: StrictStr
@@ -142,6 +155,10 @@ class _ClassificationLine(_TextLine):
         if self.label not in strata:
             raise InvalidRecordError("label", "not one of the task's labels")
         return strata[self.label]
+
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        return {"text": record.messages[0].content, "label": get_strata(data)[record.stratum]}
 
 
 class _ChatLine(_Line):
@@ -165,6 +182,10 @@ class _ChatLine(_Line):
 
     def to_record(self, stratum: int) -> Record:
         return Record(self.messages, stratum, self.patient_hash)
+
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        return {"messages": [message.model_dump() for message in record.messages]}
 
 
 _LINE_TYPES: Mapping[RecordFormat, type[_Line]] = {
@@ -247,12 +268,7 @@ def parse_record(line: bytes) -> Record:
 
 def export_record(record: Record, data: Data) -> dict[str, Any]:
     """Return a record as a plugin sees it: without its patient, or columns that the task does not name."""
-    if record.fields is not None:
-        return {column: record.fields[column] for column in data.columns}
-    if data.tags.record_format == "conversation":
-        return {"messages": [message.model_dump() for message in record.messages]}
-    label = {"label": data.labels[record.stratum]} if data.labels else {}
-    return {"text": record.messages[0].content} | label
+    return _LINE_TYPES[data.tags.record_format].export(record, data)
 
 
 def names_patients(path: Path) -> bool:

@@ -37,11 +37,12 @@ from tier_local.kinds.language.export import export_model
 from tier_local.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
 from tier_local.kinds.language.model import CausalLmModel
 from tier_local.kinds.language.objectives import NextTokenObjective
+from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
 from tier_local.kinds.metrics import compute_text_metrics, decode_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model
-from tier_local.models.model_size import estimate_step_cost, estimate_weight_bytes, get_context_length
+from tier_local.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.task_model import ProgressCallback, ShardedModel

@@ -12,9 +12,10 @@ from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.task_specs import task_spec
 from tier_local.kinds.language.activation_cache import ActivationCache
 from tier_local.kinds.language.encoding import Example
+from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import LanguageModel, load_model
-from tier_local.models.model_size import estimate_step_cost, estimate_weight_bytes
+from tier_local.models.model_size import estimate_weight_bytes
 from tier_local.training.adapters import attach
 
 TINY = {

@@ -16,12 +16,8 @@ from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tier_local.errors import InvalidInputError
-from tier_local.models.model_size import (
-    count_parameters,
-    estimate_step_cost,
-    recommend_learning_rate,
-    select_preset,
-)
+from tier_local.kinds.language.sizing import estimate_step_cost
+from tier_local.models.model_size import count_parameters, recommend_learning_rate, select_preset
 from tier_local.tasks.task import Task
 
 SYSTEM = 'Be "brief".\nAnd right.'
