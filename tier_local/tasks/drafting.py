@@ -171,7 +171,7 @@ def _separate_sites(
                 'to undo, pass --column site= (in Python, site_column="")'
             )
     elif site and not header.find([site]):
-        raise InvalidInputError(f"{files[0].path} has no site column {site!r}")
+        raise InvalidInputError(f"{files[0].path} has no site column {site!r} (site_column)")
     return (PooledTable.separate_sites(files, site, named), site) if site else (files, None)
 
 

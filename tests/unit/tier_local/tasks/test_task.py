@@ -57,7 +57,7 @@ def test_the_site_column_is_no_input(table: Task) -> None:
     assert (checked.sites, list(checked.rejected)) == (["B", "C", "A"], ["site: empty"])
     assert table.check(make_table(9)).sites == []
     with pytest.raises(InvalidInputError, match="no site column"):
-        table.check(POOLED, {"site_column": "Klinik"})
+        table.check(POOLED, {"site": "Klinik"})
     with pytest.raises(InvalidInputError, match="site_column"):
         collegium.draft(POOLED, kind=TABLE, site="hospital")
     reading = collegium.draft(POOLED, kind=TABLE, site_column="")
