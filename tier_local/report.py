@@ -45,7 +45,7 @@ class _Report(BaseModel):
 
 
 class RoundReport(_Report):
-    """What the reports of training and of evaluation have in common."""
+    """Base class of the training and evaluation reports."""
 
     parent_digest: Digest
     sites: int
