@@ -11,13 +11,14 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator
 from functools import cache
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 import schemathesis
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import run_state_machine_as_test
+from hypothesis.stateful import get_state_machine_test
 from schemathesis import GenerationMode
 from schemathesis.checks import not_a_server_error
 from schemathesis.generation.hypothesis.builder import HypothesisTestConfig, HypothesisTestMode, create_test
@@ -82,7 +83,7 @@ STATELESS = settings(
     phases=(Phase.explicit, Phase.generate),
     suppress_health_check=list(HealthCheck),
 )
-STATEFUL = settings(STATELESS, max_examples=12, stateful_step_count=8)
+STATEFUL = settings(STATELESS, stateful_step_count=8)
 
 
 @cache
@@ -205,7 +206,7 @@ def test_operation_matches_the_schema_for_every_role(
 
 
 def test_operation_sequences_match_the_schema() -> None:
-    machine = API.as_state_machine()
+    machine, called = API.as_state_machine(), set()
 
     class Admin(machine):  # type: ignore[misc, valid-type]
         def get_call_kwargs(self, case: Any) -> dict[str, Any]:
@@ -213,8 +214,14 @@ def test_operation_sequences_match_the_schema() -> None:
 
         def validate_response(self, response: Any, case: Any, **options: Any) -> None:
             case.validate_response(response, checks=checks_for(case))
+            called.add(case.operation.label)
 
-    run_state_machine_as_test(Admin, settings=STATEFUL)
+    # Hypothesis's own search fails if the same choices lead to different responses, as they do in a hub that
+    # keeps its state. Its entry point for fuzzers runs each sequence independently.
+    run_sequence = get_state_machine_test(Admin, settings=STATEFUL).hypothesis.fuzz_one_input
+    for seed in range(12):
+        run_sequence(Random(seed).randbytes(2**16))
+    assert len(called) >= 10
 
 
 @pytest.mark.parametrize(("path", "method", "description"), OPERATIONS)
