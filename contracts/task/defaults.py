@@ -19,10 +19,10 @@ MAX_FREE_TEXT_RATE = 2e-4
 """The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
-MAX_DRAFTED_TOLERANCE_NATS = 0.25
+MAX_DRAFTED_TOLERANCE_NATS = 0.4
 """At a `score_step` of 1, and in proportion below. A last round's reversed update does little more harm."""
 
-_SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.035
+_SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.056
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
 _MAX_VOTE_EXAMPLES = 256
@@ -187,7 +187,7 @@ def _recommend_tolerance(given: Settings, records: int) -> float:
     if isinstance(mix := get_setting(given, "data.stratum_weights"), Mapping):
         # With a rare outcome, even a useless model has a low loss.
         total = sum(shares := [_get_number({"share": each}, "share", 1e-9) for each in mix.values()])
-        nats = min(nats, sum(each / total * math.log(total / each) for each in shares) / 4)
+        nats = min(nats, 0.4 * sum(each / total * math.log(total / each) for each in shares))
     step = _get_tags(given).score_step
     return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
 

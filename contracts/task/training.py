@@ -19,6 +19,7 @@ PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
 PLACEHOLDERS = ("records", "examples", "model", "scratch", "steps", "batch_size", "learning_rate", "seed")
 PeerWorkflow = Literal["cyclic", "swarm"]
 """The workflows in which a hospital sees another one's update."""
+_MIN_LR_RATIO = 0.1
 
 
 class Schedule(SpecModel):
@@ -41,6 +42,12 @@ class Schedule(SpecModel):
         if (self.rounds is None) != (self.shape == "constant"):
             raise ValueError("set rounds for the shapes cosine and linear, and omit it for constant")
         return self
+
+    def compute_decay(self, fraction: float) -> float:
+        """Return the learning rate as a share of its peak, after this fraction of a decaying schedule."""
+        fraction = min(1.0, fraction)
+        decay = (1 + math.cos(math.pi * fraction)) / 2 if self.shape == "cosine" else 1 - fraction
+        return _MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay
 
 
 @dataclass(frozen=True)

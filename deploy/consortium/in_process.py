@@ -158,8 +158,9 @@ class InProcessConsortium:
         return scoring.load_proposal_entry(state.files, self._spec, state.parent, node, digest)
 
     def _vote(self, state: "_Round", node: str, entries: Sequence[scoring.ProposalEntry]) -> tuple[int, ...]:
+        evaluate = partial(self._evaluate, state, node)
         vote = scoring.score_proposals(
-            state.files, self._spec, state.parent, entries, node, partial(self._evaluate, state, node)
+            state.files, self._spec, state.parent, entries, node, evaluate, state.number
         )
         if math.isnan(vote.losses_nats[state.parent.digest]):
             raise InvalidInputError(
@@ -172,8 +173,7 @@ class InProcessConsortium:
     def _attest(self, state: "_Round", node: str, candidate: scoring.Candidate) -> int:
         if candidate.digest not in state.losses_nats[node]:
             state.losses_nats[node] = self._evaluate(state, node, [candidate])
-        losses_nats = state.losses_nats[node]
-        return scoring.improvement_micronats(losses_nats[state.parent.digest], losses_nats[candidate.digest])
+        return scoring.score_aggregate(self._spec, state.parent, candidate, state.losses_nats[node])
 
     def _evaluate(
         self, state: "_Round", node: str, candidates: Sequence[scoring.Candidate]

@@ -15,6 +15,7 @@ from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
+from tier_global.rounds.scoring import compute_harm_scale
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 
 Array = NDArray[np.float64]
@@ -51,7 +52,8 @@ class Round:
                 files[digest].write_bytes(data)
             job = self.job.model_copy(update={"kind": "evaluate", "candidates": candidates})
             losses = network.evaluate(job, files, Path(folder, "out")).losses_nats
-        return [losses[PARENT] - losses[name] for name in candidates]
+        gains = [losses[PARENT] - losses[name] for name in candidates]
+        return [min(gain, gain * compute_harm_scale(job.spec, job.round_number)) for gain in gains]
 
     def encode(self, update_W: Array) -> bytes:
         """Return the file of the parent plus an update."""

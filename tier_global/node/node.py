@@ -61,8 +61,8 @@ from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.scoring import (
     Candidate,
     describe_next_parent,
-    improvement_micronats,
     load_proposal_entry,
+    score_aggregate,
     score_proposals,
 )
 from tier_global.rounds.stages import Stage
@@ -332,9 +332,9 @@ class Node:
             load_proposal_entry(files, work.spec, work.parent, proposal.node, proposal.adapter_digest)
             for proposal in work.view.proposals
         ]
-        started_unix_s = self.clock.now_unix_s()
+        started_unix_s, evaluate = self.clock.now_unix_s(), partial(self._evaluate, work)
         scored = score_proposals(
-            files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
+            files, work.spec, work.parent, entries, self._address, evaluate, work.request.round
         )
         reveal = Reveal(
             node=self._address,
@@ -402,7 +402,7 @@ class Node:
             round=request.round,
             context=work.view.context,
             aggregate_digest=digest,
-            score_micronats=improvement_micronats(losses_nats[parent_digest], losses_nats[candidate.digest]),
+            score_micronats=score_aggregate(work.spec, work.parent, candidate, losses_nats),
         )
         seconds = {"attest": self.clock.now_unix_s() - started_unix_s}
         return StoredAttestation(attestation=attestation, seconds=seconds)

@@ -8,6 +8,7 @@ A good model can still ruin a mean, so some proposals get further probes, and th
 new model's last layer is zero, a step in that layer alone exposes an update that reverses two layers. A long
 update is also mixed with the voter's own, which exposes rescaled layers and noise behind a layer of zeros.
 Values that the voter does not train may reach the aggregate undiluted, so the harm of those is subtracted.
+Late rounds' updates are short, so a classifier's harm is scaled up to what the tolerance is meant for.
 
 Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
 could build an adapter that overflows on one word and learn from the chain which network has such a patient.
@@ -49,6 +50,8 @@ _LONG_UPDATE_RATIO = 2
 """An update is long if its norm exceeds this multiple of the norm of the voter's own."""
 _MIN_IMPUTED_RATIO = 0.01
 """Of the norm of the voter's own update. In a large model, rounding always leaves a few values unchanged."""
+_LATE_LR_RATIO = 1 / 3
+"""Below this share of the peak learning rate, harm is scaled up in proportion."""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 
 LossByDigest = Mapping[str, float]
@@ -194,6 +197,7 @@ def score_proposals(
     entries: Sequence[ProposalEntry],
     voter: str,
     evaluate: Evaluate,
+    round_number: int,
 ) -> Vote:
     """Score each proposal by how much a step towards it lowers the voter's loss, in micronats.
 
@@ -207,6 +211,7 @@ def score_proposals(
         entries: The proposals, in their on-chain order.
         voter: The voter's address. Its own proposal scores 0.
         evaluate: Runs one evaluation job.
+        round_number: The round, from 1.
 
     Returns:
         One score per entry, and the last job's losses.
@@ -252,9 +257,32 @@ def score_proposals(
         lowest = min(map(compute_gain, probes[index]))
         if index in imputed:
             lowest += min(0, compute_gain(imputed[index]))
+        if lowest < 0:
+            lowest *= compute_harm_scale(spec, round_number)
         return max(round(lowest), -SCORE_LIMIT_MICRONATS)
 
     return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), jobs[-1])
+
+
+def compute_harm_scale(spec: TaskSpec, round_number: int) -> float:
+    """Return the factor for a round's negative scores: 1, and more once the learning rate has decayed."""
+    schedule, is_classifier = spec.training.schedule, spec.data.labels and not spec.data.tags.generates_text
+    # Other tasks' tolerances are narrow already, and a private vote's noise does not shrink with the updates.
+    if schedule.rounds is None or not is_classifier or spec.privacy is not None:
+        return 1
+    return max(1, _LATE_LR_RATIO / schedule.compute_decay((round_number - 0.5) / schedule.rounds))
+
+
+def score_aggregate(spec: TaskSpec, parent: Parent, aggregate: Candidate, losses_nats: LossByDigest) -> int:
+    """Return the score to attest: by how much the aggregate lowers the voter's loss, in micronats.
+
+    On a dozen records, a good model can lose to an untrained one by chance, and on the same records it would
+    in every round. While the parent is untrained, a rise within the spec's tolerance therefore scores 0.
+    """
+    score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
+    if score < 0 and spec.privacy is None and _is_untrained(spec, parent):
+        return 0 if score >= -spec.build_terms().tolerance_micronats else score
+    return score
 
 
 def _plan_probes(
@@ -270,7 +298,8 @@ def _plan_probes(
 
     step, others = spec.data.tags.score_step, {at: each for at, each in usable.items() if each.node != voter}
     probes = {at: [_Probe(build(f"step-{at}", (each, step)))] for at, each in others.items()}
-    if _needs_head_probe(spec, parent):
+    # In a private vote, the lower of two noisy gains would refuse honest proposals.
+    if spec.privacy is None and _is_untrained(spec, parent):
         for at, each in others.items():
             probes[at].append(_Probe(build(f"head-{at}", (each, step), is_head_only=True)))
     # LoRA's factors hide nothing if only their products are averaged.
@@ -312,10 +341,9 @@ def _compute_norm(proposal: Contribution, parent: Parent) -> float:
     return math.sqrt(factor_gram_matrix([proposal.tensors], parent.adapter)[0, 0])
 
 
-def _needs_head_probe(spec: TaskSpec, parent: Parent) -> bool:
-    # In a private vote, the lower of two noisy gains would refuse honest proposals.
+def _is_untrained(spec: TaskSpec, parent: Parent) -> bool:
     is_new = spec.adapter.method == "full" and parent.digest == spec.initial_adapter_digest
-    return is_new and spec.privacy is None and bool(find_untrained_head(parent.adapter))
+    return is_new and bool(find_untrained_head(parent.adapter))
 
 
 def _build_candidate(name: str, recipe: Recipe, parent: Parent) -> Candidate:

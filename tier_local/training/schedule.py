@@ -1,11 +1,6 @@
 """The learning rate schedule. The network's server uses it too, so this module does not import torch."""
 
-import numpy as np
-
 from contracts.task.training import StepRange, Training
-
-_MIN_LR_RATIO = 0.1
-"""Final learning rate of a decaying schedule, as a fraction of the peak."""
 
 
 def compute_learning_rates(training: Training, round_number: int, steps: StepRange) -> list[float]:
@@ -33,6 +28,5 @@ def _learning_rate(training: Training, step: int, steps_per_round: int) -> float
     if schedule.rounds is None:
         return training.learning_rate
     last = schedule.rounds * steps_per_round
-    fraction = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
-    decay = (1 + np.cos(np.pi * fraction)) / 2 if schedule.shape == "cosine" else 1 - fraction
-    return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay))
+    fraction = (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps)
+    return training.learning_rate * schedule.compute_decay(fraction)

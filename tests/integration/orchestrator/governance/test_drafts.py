@@ -224,7 +224,7 @@ def test_another_kind_keeps_its_templates_data_and_calibration(rig: Rig) -> None
     (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     spec = load_spec(rig.artifacts, task["spec_digest"])
     assert (spec.data, spec.min_improvement_micronats) == (template.data, template.min_improvement_micronats)
-    assert task["terms"]["tolerance_micronats"] == 35_000
+    assert task["terms"]["tolerance_micronats"] == 56_000
     assert rig.post("/v1/drafts/preview", rig.get("/v1/tasks/1/draft"))["problem"] is None
 
 

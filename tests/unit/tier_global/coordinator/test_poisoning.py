@@ -87,10 +87,12 @@ def make_poisoned_sim(
     sim = Sim(folder, nodes=networks, proposers=networks)
     hostile, late = next(iter(sim.nodes)), list(sim.nodes)[networks - num_late :]
 
-    def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
+    def voting(
+        files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any, round_number: int
+    ) -> Vote:
         if voter == hostile:
             return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
-        return score_proposals(files, spec, parent, entries, voter, evaluate)
+        return score_proposals(files, spec, parent, entries, voter, evaluate, round_number)
 
     sim.nodes[hostile].inner.step = poison
     monkeypatch.setattr("tier_global.node.node.score_proposals", voting)

@@ -10,8 +10,11 @@ import pytest
 from contracts.aggregation.spec import WeightedMean
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning
 from contracts.task.parent import read_parent
+from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.training import Schedule
 from tests.support.global_sim import (
     INITIAL_ADAPTER,
     MANIFEST,
@@ -21,18 +24,21 @@ from tests.support.global_sim import (
     loss_nats,
     make_adapter,
 )
+from tests.support.task_specs import to_tabular
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import (
     Candidate,
     ProposalEntry,
     improvement_micronats,
     load_proposal_entry,
+    score_aggregate,
     score_proposals,
 )
 from tier_local.messages import Evaluate, FileReference, JobHeader
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, sha256_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)
+PRIVACY = DifferentialPrivacy.model_construct()
 
 
 STORED: dict[str, bytes] = {}
@@ -60,6 +66,13 @@ def at_levels(*levels: float) -> list[ProposalEntry]:
     return [entry(NODES[place], sha256_digest(data), data) for place, data in enumerate(files)]
 
 
+def encode(hidden: float, head: float) -> bytes:
+    """Return the file of a model with two constant layers."""
+    return MANIFEST.encode(
+        {"layer.a": np.full((2, 3), hidden, np.float32), "layer.b": np.full(4, head, np.float16)}
+    )
+
+
 class FakeVoter:
     """A voter with a loss function instead of hospitals."""
 
@@ -68,8 +81,11 @@ class FakeVoter:
         self._node = node
         self.jobs: list[list[str]] = []
 
-    def scores(self, entries: Sequence[ProposalEntry]) -> tuple[int, ...]:
-        return score_proposals(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
+    def scores(
+        self, entries: Sequence[ProposalEntry], spec: TaskSpec = SPEC, round_number: int = 1
+    ) -> tuple[int, ...]:
+        vote = score_proposals(FILES[0], spec, PARENT, entries, self._node, self._evaluate, round_number)
+        return vote.scores_micronats
 
     def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
         loss = self._loss
@@ -105,6 +121,49 @@ def test_no_proposal_changes_the_score_of_another(others: tuple[float, ...]) -> 
     assert list(FakeVoter().scores(at_levels(*levels))) == alone
 
 
+@pytest.mark.parametrize(
+    ("round_number", "changes", "scale"),
+    [
+        (1, {}, 1),
+        (3, {}, 1),
+        (5, {}, 2.73),
+        (9, {}, 3.33),
+        (5, {"privacy": PRIVACY}, 1),
+        (5, {"data": SPEC.data}, 1),
+    ],
+)
+def test_harm_counts_more_as_the_learning_rate_decays(
+    round_number: int, changes: dict[str, object], scale: float
+) -> None:
+    training = SPEC.training.model_copy(update={"schedule": Schedule(shape="cosine", rounds=5)})
+    spec = to_tabular(SPEC).model_copy(update={"training": training, **changes})
+    start = adapter_level(INITIAL_ADAPTER)
+    entries = at_levels(start + 0.4, start - 0.2)
+    gain, harm = 400_000 * spec.data.tags.score_step, -200_000 * spec.data.tags.score_step
+    assert FakeVoter().scores(entries, spec, round_number) == pytest.approx((gain, scale * harm), rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("head", "privacy", "loss", "expected"),
+    [
+        (0, None, 0.9, 100_000),
+        (0, None, 1.04, 0),
+        (0, None, 1.06, -60_000),
+        (0, None, math.nan, -8_000_000),
+        (0, PRIVACY, 1.04, -40_000),
+        (1, None, 1.04, -40_000),
+    ],
+)
+def test_only_an_untrained_parent_gives_way_to_a_slightly_higher_loss(
+    head: float, privacy: DifferentialPrivacy | None, loss: float, expected: int
+) -> None:
+    digest = sha256_digest(initial := encode(0.1, head))
+    changes = {"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
+    spec = SPEC.model_copy(update=changes | {"tolerance_micronats": 50_000, "privacy": privacy})
+    parent, aggregate = read_parent(spec, digest, initial), Candidate("accepted", "key")
+    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}) == expected
+
+
 def test_opposite_noise_scores_below_zero() -> None:
     assert max(FakeVoter().scores(at_levels(0.5, 100, -100))[1:]) < -1_000_000
 
@@ -117,11 +176,6 @@ def test_the_largest_vote_is_one_job(node: str) -> None:
 
 
 def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
-    def encode(hidden: float, head: float) -> bytes:
-        return MANIFEST.encode(
-            {"layer.a": np.full((2, 3), hidden, np.float32), "layer.b": np.full(4, head, np.float16)}
-        )
-
     digest = sha256_digest(initial := encode(0.1, 0))
     spec = SPEC.model_copy(
         update={"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
@@ -140,7 +194,7 @@ def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
             losses[each.digest] = 2 - float(model["layer.a"].mean() * model["layer.b"].mean())
         return losses
 
-    attacker, *honest = score_proposals(FILES[0], spec, parent, entries, "", evaluate).scores_micronats
+    attacker, *honest = score_proposals(FILES[0], spec, parent, entries, "", evaluate, 1).scores_micronats
     assert attacker < 0 < min(honest)
 
 
@@ -179,7 +233,7 @@ def test_weights_that_predict_as_the_parent_but_ruin_a_mean_score_below_zero(
         return {parent.digest: 1.0} | {key: abs(predict(data) - target) for key, data in models.items()}
 
     _, honest, attacker = score_proposals(
-        FILES[0], spec, parent, entries, NODES[0], evaluate
+        FILES[0], spec, parent, entries, NODES[0], evaluate, 1
     ).scores_micronats
     assert attacker < -250_000 < 0 < honest
 
@@ -205,7 +259,7 @@ def test_the_only_network_with_a_label_cannot_raise_it_by_shifting_all_logits() 
             if each.recipe
         }
 
-    vote = score_proposals(FILES[0], spec, parent, entries, NODES[0], evaluate)
+    vote = score_proposals(FILES[0], spec, parent, entries, NODES[0], evaluate, 1)
     _, honest, attacker = vote.scores_micronats
     assert attacker < -1_000_000 < 0 < honest
 
@@ -248,7 +302,7 @@ def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
     def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
         return {each.digest: 1.0 for each in (parent, *candidates)}
 
-    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
+    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate, 1).scores_micronats == (0, 0)
 
 
 def test_voter_that_cannot_evaluate_the_parent_marks_nothing_broken() -> None:

@@ -67,11 +67,11 @@ def test_the_tolerance_grows_with_a_round_but_stays_below_the_loss_of_a_rare_out
     short, longer, longest = (
         task.update(hospital_size=size).terms.tolerance_micronats for size in (50, 300, 10**6)
     )
-    assert 35_000 == short < longer < longest < 250_000
+    assert 56_000 == short < longer < longest < 400_000
     rare = task.update(
         data={"stratum_weights": dict(zip(table["data"]["labels"], (0.99, 0.01), strict=True))}
     )
-    assert rare.terms.tolerance_micronats == 14_000
+    assert rare.terms.tolerance_micronats == 22_000
 
 
 def test_a_robust_draft_averages_the_closest_majority() -> None:
