@@ -173,6 +173,9 @@ class Hub:
         """Stop the worker gracefully. It may still reach its kill point at its last commit."""
         self.worker.terminate()
         self.worker.join(CASE_DEADLINE_S)
+        # One that was restarted after the task's last commit may not have its signal handlers yet.
+        if self.deaths and self.worker.exitcode == -signal.SIGTERM:
+            return
         if self.worker_died():
             self.deaths += 1
             return
