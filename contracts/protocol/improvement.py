@@ -1,7 +1,7 @@
 """A round's improvement of the validation loss, derived from the voters' attestations.
 
 An attestation's score is loss(parent) − loss(aggregate) on the voter's held-out examples, so positive is
-better. Voters never publish the losses themselves.
+better. A small rise over an untrained parent counts as 0. Voters never publish the losses themselves.
 """
 
 from collections.abc import Collection

@@ -253,7 +253,8 @@ class Terms(BaseModel):
             f"{format_duration(self.attesting_s)} to attest the result.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
             f"that it increases the loss by no more than {_format_nats(self.tolerance_micronats)} nats per "
-            "token; a tie between two of them accepts it only if one measured a gain.",
+            "token (less in a classifier's late rounds); a tie between two of them accepts it only if one "
+            "measured a gain.",
             "A final round has 1,000 points in equal shares for its proposers: an accepted adapter earns its "
             "share unless its network owes a vote, and one that a majority refuses costs as much.",
             f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing message counts "

@@ -20,7 +20,7 @@ MAX_FREE_TEXT_RATE = 2e-4
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
 MAX_DRAFTED_TOLERANCE_NATS = 0.4
-"""At a `score_step` of 1, and in proportion below. A last round's reversed update does little more harm."""
+"""At a `score_step` of 1, and in proportion below. A late reversed update scores little lower."""
 
 _SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.056
 _LORA_METHODS = ("lora", "rslora", "dora")

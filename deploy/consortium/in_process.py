@@ -173,7 +173,9 @@ class InProcessConsortium:
     def _attest(self, state: "_Round", node: str, candidate: scoring.Candidate) -> int:
         if candidate.digest not in state.losses_nats[node]:
             state.losses_nats[node] = self._evaluate(state, node, [candidate])
-        return scoring.score_aggregate(self._spec, state.parent, candidate, state.losses_nats[node])
+        return scoring.score_aggregate(
+            self._spec, state.parent, candidate, state.losses_nats[node], self._terms.tolerance_micronats
+        )
 
     def _evaluate(
         self, state: "_Round", node: str, candidates: Sequence[scoring.Candidate]

@@ -65,7 +65,7 @@ def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path, monkeypatch
         for step in ("training", "rounds", "networks", "terms"):
             page.locator("[value=next]").click()
             expect(page.locator("[name=step]")).to_have_value(step)
-        check(page, "0.035")
+        check(page, "0.056")
         page.locator("[value=create]").click()
         page.wait_for_url("**/council/**")
         page.goto("about:blank")

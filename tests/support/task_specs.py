@@ -56,7 +56,7 @@ def to_tabular(spec: TaskSpec) -> TaskSpec:
         adapter={"method": "full"},
         data={"kind": "tabular-classification", **data},
         example=None,
-        tolerance_micronats=35_000,
+        tolerance_micronats=56_000,
         min_improvement_micronats=1400,
         aggregation={"rule": "mean"},
     )

@@ -82,6 +82,8 @@ class _StageContext:
     spec: TaskSpec
     parent: Parent
     deadline_unix_s: float
+    schedule_round: int
+    """The position in the learning rate schedule, which aborted rounds do not advance."""
 
 
 @dataclass
@@ -237,7 +239,8 @@ class Node:
                 # Also after an error, which may be a full disk.
                 folder.prune_earlier_rounds()
             parent = folder.files.parent(spec, view.parent_digest)
-            yield _StageContext(stage, request, view, folder, spec, parent, deadline_unix_s)
+            schedule_round = self.chain.task(request.task).rounds_played + 1
+            yield _StageContext(stage, request, view, folder, spec, parent, deadline_unix_s, schedule_round)
 
     def _build_job(
         self, work: _StageContext, kind: JobKind, candidates: dict[str, str | Recipe]
@@ -251,8 +254,7 @@ class Node:
             deadline_unix_s=work.deadline_unix_s,
             # Stable across retries, so that a job is never run twice.
             purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
-            # The position in the learning rate schedule, which aborted rounds do not advance.
-            round_number=self.chain.task(task).rounds_played + 1,
+            round_number=work.schedule_round,
             policy_digest=self.chain.approved_policy_digest(task, self._address),
         )
         return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}
@@ -334,7 +336,7 @@ class Node:
         ]
         started_unix_s, evaluate = self.clock.now_unix_s(), partial(self._evaluate, work)
         scored = score_proposals(
-            files, work.spec, work.parent, entries, self._address, evaluate, work.request.round
+            files, work.spec, work.parent, entries, self._address, evaluate, work.schedule_round
         )
         reveal = Reveal(
             node=self._address,
@@ -396,13 +398,14 @@ class Node:
         candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted, digest)
         if not {parent_digest, candidate.digest} <= losses_nats.keys():
             losses_nats = self._evaluate(work, [candidate])
+        tolerance = self.chain.task(request.task).terms.tolerance_micronats
         attestation = Attestation(
             node=self._address,
             task=request.task,
             round=request.round,
             context=work.view.context,
             aggregate_digest=digest,
-            score_micronats=score_aggregate(work.spec, work.parent, candidate, losses_nats),
+            score_micronats=score_aggregate(work.spec, work.parent, candidate, losses_nats, tolerance),
         )
         seconds = {"attest": self.clock.now_unix_s() - started_unix_s}
         return StoredAttestation(attestation=attestation, seconds=seconds)

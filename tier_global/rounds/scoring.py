@@ -52,6 +52,8 @@ _MIN_IMPUTED_RATIO = 0.01
 """Of the norm of the voter's own update. In a large model, rounding always leaves a few values unchanged."""
 _LATE_LR_RATIO = 1 / 3
 """Below this share of the peak learning rate, harm is scaled up in proportion."""
+_MAX_CHANCE_MICRONATS = 100_000
+"""One nat over ten records. A better model rarely loses by more than one nat in total."""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 
 LossByDigest = Mapping[str, float]
@@ -211,7 +213,7 @@ def score_proposals(
         entries: The proposals, in their on-chain order.
         voter: The voter's address. Its own proposal scores 0.
         evaluate: Runs one evaluation job.
-        round_number: The round, from 1.
+        round_number: The round's position in the learning rate schedule, from 1.
 
     Returns:
         One score per entry, and the last job's losses.
@@ -273,15 +275,17 @@ def compute_harm_scale(spec: TaskSpec, round_number: int) -> float:
     return max(1, _LATE_LR_RATIO / schedule.compute_decay((round_number - 0.5) / schedule.rounds))
 
 
-def score_aggregate(spec: TaskSpec, parent: Parent, aggregate: Candidate, losses_nats: LossByDigest) -> int:
+def score_aggregate(
+    spec: TaskSpec, parent: Parent, aggregate: Candidate, losses_nats: LossByDigest, tolerance_micronats: int
+) -> int:
     """Return the score to attest: by how much the aggregate lowers the voter's loss, in micronats.
 
     On a dozen records, a good model can lose to an untrained one by chance, and on the same records it would
-    in every round. While the parent is untrained, a rise within the spec's tolerance therefore scores 0.
+    in every round. While the parent is untrained, a small rise within the terms' tolerance scores 0.
     """
     score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
     if score < 0 and spec.privacy is None and _is_untrained(spec, parent):
-        return 0 if score >= -spec.build_terms().tolerance_micronats else score
+        return 0 if score >= -min(tolerance_micronats, _MAX_CHANCE_MICRONATS) else score
     return score
 
 

@@ -124,6 +124,19 @@ def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim, monkeypatch: pytes
     assert [job.round_number for job in first_proposer(sim).inner.received] == [4]
 
 
+def test_a_vote_scales_harm_by_the_position_in_the_schedule(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_global.rounds.scoring.compute_harm_scale", lambda _, position: position)
+    propose_others(sim, {sim.chain.proposers[0]: make_adapter(1, -0.5)})
+    early, late = [sim.nodes[each] for each in sim.chain.voters if each != sim.chain.proposers[0]][:2]
+    send(sim, COMMIT, early)
+    sim.chain.rounds_played = 2
+    send(sim, COMMIT, late)
+
+    assert late.stored_scores()[0] == 3 * early.stored_scores()[0] < 0
+
+
 def test_hospital_refusal_reports_only_the_rule_to_the_hub(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     detail = "site hospital-1: policy rule hours: the policy permits no work at this time"
 

@@ -159,9 +159,10 @@ def test_only_an_untrained_parent_gives_way_to_a_slightly_higher_loss(
 ) -> None:
     digest = sha256_digest(initial := encode(0.1, head))
     changes = {"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
-    spec = SPEC.model_copy(update=changes | {"tolerance_micronats": 50_000, "privacy": privacy})
+    spec = SPEC.model_copy(update=changes | {"privacy": privacy})
     parent, aggregate = read_parent(spec, digest, initial), Candidate("accepted", "key")
-    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}) == expected
+    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}, 50_000) == expected
+    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": 1.2}, 400_000) == -200_000
 
 
 def test_opposite_noise_scores_below_zero() -> None:
