@@ -50,7 +50,7 @@ def _measure(folder: Path) -> Row:
     checks, aggregate_digest = checked()
     contributions = [
         Contribution(node, digest, manifest.decode(_path(folder, digest).read_bytes()))
-        for node, digest, _ in accepted
+        for node, digest in accepted
     ]
     parent = read_parent(
         checks.spec, initial_adapter_digest, _path(folder, initial_adapter_digest).read_bytes()
