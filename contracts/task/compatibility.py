@@ -38,7 +38,7 @@ class Feature(Enum):
     FREEZE_A = "freeze_a", "adapter.freeze_a"
     TRAINED_TOKENS = "trainable_token_indices", "adapter.trainable_token_indices"
     EXAMPLE = "an example record", "example"
-    STRATUM_WEIGHTS = "a stated mix of labels or strata", "data.stratum_weights"
+    STRATUM_WEIGHTS = "equal weights for strata", "data.stratum_weights"
     VOTE_LIMIT = "max_vote_examples", "data.max_vote_examples"
     PLUGIN = "a plugin", "plugin"
     PLUGIN_TRAINER = "a plugin's trainer", "training.trainer"

@@ -50,7 +50,6 @@ _DECIMALS = {
 }
 _OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote_examples")
 """TOML has no null, so ``false`` turns these recommendations off."""
-_NOISE_KEYS = ("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier")
 # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
 _PLACEHOLDER_TENSORS = [{"name": f"stand-in.lora_{x}.weight", "dtype": "F32", "shape": [1, 1]} for x in "AB"]
 
@@ -165,7 +164,8 @@ class Draft(BaseModel):
         if get_setting(spec, "training.schedule.shape", "constant") != "constant":
             _put(spec, "training.schedule.rounds", rounds)
         if spec.get("privacy"):
-            _fill(spec, {"privacy": recommend_budget(spec, rounds) | dict.fromkeys(_NOISE_KEYS, MAX_NOISE)})
+            noise = dict.fromkeys(_list_noise_keys(spec), MAX_NOISE)
+            _fill(spec, {"privacy": recommend_budget(spec, rounds) | noise})
         for decimal, integer in _DECIMALS.items():
             if (value := _take(spec, decimal)) is not None:
                 if type(value) not in (int, float) or not math.isfinite(value * 1e6):
@@ -184,7 +184,7 @@ class Draft(BaseModel):
     def add_noise(self, calibrate: Callable[[DifferentialPrivacy], DifferentialPrivacy]) -> Self:
         """Return a copy with the noise multipliers that it lacks, and a tolerance that allows for them."""
         spec, settings = self.to_spec(), self.settings
-        if spec.privacy is None or not (missing := set(_NOISE_KEYS) - settings["privacy"].keys()):
+        if spec.privacy is None or not (missing := _list_noise_keys(self.expand()) - {*settings["privacy"]}):
             return self
         privacy = calibrate(spec.privacy)
         changes: dict[str, Any] = {"privacy": privacy.model_dump(include=missing)}
@@ -229,6 +229,12 @@ def _abbreviate(settings: Settings) -> dict[str, Any]:
         elif value is not None:
             raise InvalidTaskSpecError(f"{integer}: write it as a decimal, such as {decimal} = 0.05")
     return draft
+
+
+def _list_noise_keys(spec: Settings) -> set[str]:
+    keys = {"noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"}
+    has_mix = get_setting(spec, "data.labels") and get_setting(spec, "data.stratum_weights") != "examples"
+    return keys | {"label_noise_multiplier"} if has_mix else keys
 
 
 def _fill(settings: dict[str, Any], defaults: Settings) -> None:

@@ -1,5 +1,6 @@
 """The ``privacy`` section: a task's differential privacy guarantee, and the noise that achieves it."""
 
+from operator import not_
 from typing import Annotated, Literal
 
 from pydantic import Field
@@ -35,6 +36,8 @@ class DifferentialPrivacy(SpecModel):
         vote_clip_nats: Limit on each of a patient's loss differences to the parent.
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.
+        label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
+            and keeps to itself. Required if the task states a mix of labels.
     """
 
     unit: PrivacyUnit
@@ -49,3 +52,4 @@ class DifferentialPrivacy(SpecModel):
     vote_clip_nats: Annotated[float, Field(ge=0.001, le=8)] = 1.0
     statistics_noise_multiplier: NoiseMultiplier
     max_statistics: Annotated[int, Field(ge=0, le=100)]
+    label_noise_multiplier: NoiseMultiplier | None = Field(None, exclude_if=not_)

@@ -32,7 +32,7 @@ from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
 from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
-from contracts.task.data import Data, ExampleRecord, get_strata, is_builtin_kind
+from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, Training
 
@@ -109,8 +109,14 @@ class TaskSpec(SpecModel):
 
     @model_validator(mode="after")
     def _check_privacy(self) -> Self:
-        if self.privacy is not None and self.training.steps > self.privacy.max_steps:
+        if self.privacy is None:
+            return self
+        if self.training.steps > self.privacy.max_steps:
             raise ValueError("privacy.max_steps must be at least training.steps")
+        if (get_label_shares(self.data) is None) != (self.privacy.label_noise_multiplier is None):
+            raise ValueError(
+                "set privacy.label_noise_multiplier if, and only if, data.stratum_weights is a mix of labels"
+            )
         return self
 
     @model_validator(mode="after")
@@ -136,7 +142,7 @@ class TaskSpec(SpecModel):
             Feature.FREEZE_A: isinstance(adapter, Lora) and adapter.freeze_a,
             Feature.TRAINED_TOKENS: isinstance(adapter, Lora) and bool(adapter.trainable_token_indices),
             Feature.EXAMPLE: self.example is not None,
-            Feature.STRATUM_WEIGHTS: len(get_strata(data)) > 1 and data.stratum_weights != "examples",
+            Feature.STRATUM_WEIGHTS: len(get_strata(data)) > 1 and data.loss_weights == "equal",
             Feature.VOTE_LIMIT: data.max_vote_examples is not None,
             Feature.PLUGIN: self.plugin is not None,
             Feature.PLUGIN_TRAINER: training.trainer != BUILTIN_TRAINER,

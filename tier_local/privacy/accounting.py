@@ -4,7 +4,7 @@ A task's noise is fixed in advance, so it gets the tight PRV accountant (arXiv:2
 one after the other, so their total needs Rényi differential privacy (arXiv:2008.11193), which is looser.
 
 Within a task, a patient is either trained on or voted on, never both. The task costs the more expensive of
-the two, plus the statistics, which count everyone.
+the two, plus the statistics, which count everyone. Training includes one count of its patients' labels.
 
 Opacus imports torch, so it is imported only when needed.
 """
@@ -25,7 +25,7 @@ _History = tuple[tuple[float, float, int], ...]
 _ORDERS = [1.25, 1.5, 2, 2.5, 3, 4, 6, 8, 12, 24, 64, 256]
 _MAX_PRV_EPSILON = 100
 """The PRV accountant's memory grows with ε. Beyond this, the Rényi bound is reported."""
-_STATISTICS_SHARE = 0.04
+_STATISTICS_SHARE, _LABEL_SHARE = 0.04, 0.02
 
 
 class Usage(NamedTuple):
@@ -71,14 +71,18 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
     single = _find_noise(lambda noise: ((noise, 1.0, 1),), epsilon, delta)
     statistics = _round_up(single * math.sqrt(max(1, jobs) / _STATISTICS_SHARE))
     shared = ((statistics, 1.0, jobs),) if jobs else ()
+    labels = settings.label_noise_multiplier and _round_up(single / math.sqrt(_LABEL_SHARE))
 
-    def find_noise(rate: float, count: int) -> float:
-        return _find_noise(lambda noise: ((noise, rate, count), *shared), epsilon, delta)
+    def find_noise(rate: float, count: int, others: _History) -> float:
+        return _find_noise(lambda noise: ((noise, rate, count), *others), epsilon, delta)
 
     noise = {
-        "noise_multiplier": find_noise(settings.sample_rate, settings.max_steps),
-        "vote_noise_multiplier": find_noise(1.0, settings.max_votes),
+        "noise_multiplier": find_noise(
+            settings.sample_rate, settings.max_steps, _count_once(labels) + shared
+        ),
+        "vote_noise_multiplier": find_noise(1.0, settings.max_votes, shared),
         "statistics_noise_multiplier": statistics,
+        "label_noise_multiplier": labels,
     }
     return settings.model_copy(update=noise)
 
@@ -88,7 +92,13 @@ def _list_histories(settings: DifferentialPrivacy, usage: Usage) -> list[_Histor
     training = (settings.noise_multiplier, settings.sample_rate, usage.train)
     votes = (settings.vote_noise_multiplier, 1.0, usage.evaluate)
     statistics = (settings.statistics_noise_multiplier, 1.0, usage.statistics)
-    return [tuple(each for each in (own, statistics) if each[2]) for own in (training, votes)]
+    labels = _count_once(settings.label_noise_multiplier) if usage.train else ()
+    histories = (training, *labels, statistics), (votes, statistics)
+    return [tuple(each for each in history if each[2]) for history in histories]
+
+
+def _count_once(noise: float | None) -> _History:
+    return () if noise is None else ((noise, 1.0, 1),)
 
 
 @lru_cache(maxsize=1024)

@@ -3,11 +3,11 @@
 One object decides how records are grouped and sampled, which noise a result gets and what it costs, so that
 these cannot disagree. The steps of DP-SGD run in the learner, on the groups that the mechanism gives it.
 
-Shapes: P patients, A adapters.
+Shapes: P patients, A adapters, S labels.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -16,13 +16,13 @@ import numpy as np
 from contracts.adapter.manifest import Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import JobKind
-from contracts.task.data import get_strata
+from contracts.task.data import get_label_shares, get_strata
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.data.records import group_by_unit
 from tier_local.errors import PolicyRefusalError
 from tier_local.kinds.base import AnyKind
 from tier_local.privacy.accounting import find_epsilon_violation
-from tier_local.privacy.noise import Patients, sample_patients
+from tier_local.privacy.noise import Patients, sample_gaussian, sample_patients
 from tier_local.privacy.votes import release_loss_sums
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, vote_groups
@@ -33,9 +33,9 @@ from tier_local.site.records import Dataset, Part, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import compute_private_statistics, compute_statistics
-from tier_local.training.label_offsets import compute_offsets, with_offsets
+from tier_local.training.label_offsets import compute_offsets, estimate_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
-from tier_local.training.task_model import ProgressCallback
+from tier_local.training.task_model import AnyExample, ProgressCallback
 
 if TYPE_CHECKING:
     from tier_local.site.workers.remote_learner import AnyLearner
@@ -78,6 +78,10 @@ class Mechanism(ABC):
     @abstractmethod
     def group(self, dataset: Dataset) -> Patients | None:
         """Return the indices of the examples that are sampled and clipped together, or None if none are."""
+
+    @abstractmethod
+    def adjust(self, dataset: Dataset) -> Sequence[AnyExample]:
+        """Return the training examples, with label offsets unless the learner may count the labels itself."""
 
     @abstractmethod
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
@@ -151,6 +155,9 @@ class _Plain(Mechanism):
     def group(self, dataset: Dataset) -> None:
         return None
 
+    def adjust(self, dataset: Dataset) -> Sequence[AnyExample]:
+        return dataset.examples
+
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return metrics
 
@@ -216,6 +223,17 @@ class _Private(Mechanism):
     def group(self, dataset: Dataset) -> Patients:
         return group_by_unit(dataset.records, self._settings.unit)
 
+    def adjust(self, dataset: Dataset) -> Sequence[AnyExample]:
+        spec, std = self._scope.spec, self._settings.label_noise_multiplier
+        if std and (shares := get_label_shares(spec.data)):
+            # One record of each patient, so the sensitivity is 1.
+            labels = [dataset.examples[at].stratum for (at,) in sample_patients(self.group(dataset), 1.0, 1)]
+            counts_S = np.bincount(np.array(labels, int), minlength=len(shares))
+            offsets_S = estimate_offsets(counts_S + sample_gaussian(len(shares), std), shares, std)
+            with consent.open_ledger(self._scope.site.state_folder) as ledger:
+                ledger.add_offsets(spec.digest, offsets_S.tolist())
+        return self._with_stored_offsets(dataset.examples)
+
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return {}
 
@@ -231,8 +249,9 @@ class _Private(Mechanism):
         losses_PA = np.zeros((len(patients), len(adapters)))
         if patients:
             examples = [selection.heldout.examples[index] for patient in patients for index in patient]
-            # Separately and without label offsets, so that no patient's loss can depend on another.
-            losses = learner.evaluate_per_example(adapters, examples, progress, separately=True)
+            # Separately, and with the training patients' offsets, so no held-out patient affects another.
+            adjusted = self._with_stored_offsets(examples)
+            losses = learner.evaluate_per_example(adapters, adjusted, progress, separately=True)
             sizes = list(map(len, patients))
             for column, name in enumerate(adapters):
                 losses_PA[:, column] = average_groups(clip_losses(losses[name]), sizes)
@@ -252,6 +271,11 @@ class _Private(Mechanism):
         if self._scope.use != "train":
             return 1
         return len(self._scope.spec.training.select_steps(0, self._scope.request.inner_round.number))
+
+    def _with_stored_offsets(self, examples: Sequence[AnyExample]) -> Sequence[AnyExample]:
+        with consent.open_ledger(self._scope.site.state_folder) as ledger:
+            offsets = ledger.find_offsets(self._scope.spec.digest)
+        return examples if offsets is None else with_offsets(examples, np.array(offsets))
 
     def _claim(self, dataset: Dataset) -> Dataset:
         """Reserve the patients for this use, and leave out those that the task's other use has taken."""

@@ -194,7 +194,6 @@ def _add_privacy(
     changes = {
         "hospital_size": units,
         "privacy": {"epsilon": epsilon, "delta": delta, "unit": unit},
-        "data": {"stratum_weights": None},
         "training": {"epochs": None, "batch_size": None},
         "min_improvement": None,
     }

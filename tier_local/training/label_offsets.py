@@ -50,6 +50,17 @@ def compute_offsets(
     return np.where(mask & (counts_S == 0), MASKED, offsets_S)
 
 
+def estimate_offsets(
+    counts_S: NDArray[np.float64], shares: Sequence[float], std: float
+) -> NDArray[np.float64]:
+    """Return the offsets for counts with Gaussian noise of this standard deviation, `(S,)`.
+
+    Noise hides whether a label is absent or rare, so none is masked. More noise shrinks them towards 0.
+    """
+    counts_S, pseudocount = counts_S.clip(min=0), max(_PSEUDOCOUNT, std / 2)
+    return np.asarray(np.log((counts_S + pseudocount) / (counts_S.sum() * np.array(shares) + pseudocount)))
+
+
 def with_offsets(examples: Sequence[ExampleT], offsets_S: NDArray[np.float64] | None) -> list[ExampleT]:
     """Return examples whose losses and predictions include the offsets. None leaves them as they are."""
     if offsets_S is None:

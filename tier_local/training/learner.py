@@ -424,7 +424,7 @@ class Learner:
         self._loss_scaler.reset()
         strata_B = np.array([example.stratum for example in examples], dtype=np.int64)
         self._weights_S = compute_training_weights(strata_B, self._spec.data.loss_weights)
-        # Through the counts, one patient would change all others' gradients, which ε does not cover.
+        # Through exact counts, one patient would change all others' gradients, which ε does not cover.
         if self._spec.privacy is None and all(each.label_offsets is None for each in examples):
             examples = with_offsets(examples, compute_offsets(self._kind, examples, mask=True))
         return self.model.prepare_training(examples, needed, round_steps * self._spec.training.batch_size)

@@ -245,8 +245,12 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
         settings["data"] = template.data.model_dump(include=_INHERITED_DATA_KEYS, exclude_none=True)
         settings["data"] |= _given(form, _DATA_FIELDS)
         # The weights were chosen for the template's strata.
-        if (form.labels or form.strata) == get_strata(template.data) or template.privacy is not None:
+        if (form.labels or form.strata) == get_strata(template.data):
             settings["data"] |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+        elif template.privacy and not (form.labels and template.privacy.label_noise_multiplier):
+            # The hub cannot calibrate noise, so it never adds a use of the budget.
+            settings["data"]["stratum_weights"] = "examples"
+            settings["privacy"].pop("label_noise_multiplier", None)
     training, given = settings["training"], _given(form, _TRAINING_FIELDS)
     if template.training.inner_rounds > 1:
         limits = given | {"min_inner_steps": template.training.min_inner_steps}

@@ -12,6 +12,7 @@ Invariants:
 
 import hashlib
 import hmac
+import json
 import os
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
@@ -46,6 +47,7 @@ CREATE TABLE IF NOT EXISTS uses (
 );
 CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS private_uses (task TEXT, unit BLOB, use TEXT, PRIMARY KEY (task, unit));
+CREATE TABLE IF NOT EXISTS private_offsets (task TEXT PRIMARY KEY, offsets TEXT NOT NULL);
 """
 
 
@@ -219,11 +221,23 @@ class ConsentLedger:
         )
         return [uses[each] == use for each in hashes]
 
+    def add_offsets(self, task_digest: str, offsets: Sequence[float]) -> None:
+        """Store a private task's noisy label offsets, unless it has some: its ε covers only one draw."""
+        row = task_digest, json.dumps(offsets)
+        self._database.execute("INSERT OR IGNORE INTO private_offsets VALUES (?, ?)", row)
+
+    def find_offsets(self, task_digest: str) -> list[float] | None:
+        """Return the first offsets that `add_offsets` got for a task, if any."""
+        rows = self._database.execute("SELECT offsets FROM private_offsets WHERE task = ?", [task_digest])
+        return next((json.loads(text) for (text,) in rows), None)
+
     def copy_private_uses(self, folder: Path) -> None:
-        """Add the reservations of `claim_units` from a newer copy of this ledger, if `folder` has one."""
+        """Add the reservations and label offsets from a newer copy of this ledger, if `folder` has one."""
         if (file := folder.resolve() / LEDGER_FILE).exists():
             with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:
                 rows = other.execute("SELECT * FROM private_uses").fetchall()
+                for task_digest, text in other.execute("SELECT * FROM private_offsets"):
+                    self.add_offsets(task_digest, json.loads(text))
             if rows and (folder / KEY_FILE).read_bytes() != self._key:
                 raise PolicyRefusalError(Rule.CONSENT, f"{file} has another key than this site's ledger")
             self._add_private_uses(rows)

@@ -97,6 +97,13 @@ def test_recommendations_give_way_to_an_edit(change: dict[str, Any]) -> None:
     assert CHAT.update(change).to_spec().digest != CHAT.to_spec().digest
 
 
+@pytest.mark.parametrize(("mix", "noise"), [({"a": 0.9, "b": 0.1}, 4), ("equal", 4), ("examples", None)])
+def test_only_a_mix_of_labels_gets_noise_for_counting_them(mix: object, noise: float | None) -> None:
+    draft = PRIVATE.update({"data": {"kind": "choices", "labels": ["a", "b"], "stratum_weights": mix}})
+    noisy = draft.add_noise(lambda privacy: privacy.model_copy(update={"label_noise_multiplier": 4.0}))
+    assert noisy.to_spec().privacy.label_noise_multiplier == noise
+
+
 def test_missing_noise_is_computed_once_and_widens_the_tolerance() -> None:
     def calibrate(privacy: DifferentialPrivacy) -> DifferentialPrivacy:
         return privacy.model_copy(update={"noise_multiplier": 1.0, "vote_noise_multiplier": 2.0})

@@ -17,7 +17,7 @@ from orchestrator.governance.drafts.rules import (
     parse_draft_form,
     resolve_requested_nodes,
 )
-from tests.support.local_policies import make_private
+from tests.support.local_policies import PRIVACY, make_private
 from tests.support.orchestrator_rig import DEPLOYMENT, FIRST_BLOCK_UNIX_S, tensors
 from tests.support.task_specs import changed, task_spec
 from tier_global.cli.membership import TaskReview
@@ -194,6 +194,20 @@ def test_redraft_keeps_data_that_the_form_cannot_express(data: dict[str, Any], k
     draft = build_draft(spec, spec.build_terms(), taken=())
     assert draft.kind == kind
     assert build_task(draft, spec)[0].data.model_dump() == spec.data.model_dump()
+
+
+@pytest.mark.parametrize(
+    ("fields", "mix"),
+    [(CHOICES, {"yes": 0.9, "no": 0.1}), (CHOICES | {"labels": ["a", "b"]}, "equal"), ({}, "examples")],
+)
+def test_private_template_counts_labels_as_long_as_there_are_any(fields: dict[str, Any], mix: object) -> None:
+    template = changed(
+        make_private(build_task(make_draft(**CHOICES))[0]),
+        data=CHOICES | {"max_tokens": 8, "stratum_weights": {"yes": 0.9, "no": 0.1}},
+        privacy=PRIVACY | {"label_noise_multiplier": 4},
+    )
+    spec, _ = build_task(make_draft(**fields), template)
+    assert (spec.data.stratum_weights, spec.privacy.label_noise_multiplier) == (mix, 4 if fields else None)
 
 
 def test_purpose_is_shown_without_control_characters() -> None:

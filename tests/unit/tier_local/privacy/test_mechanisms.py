@@ -45,10 +45,20 @@ def test_epsilon_is_a_tight_upper_bound_for_the_gaussian_mechanism() -> None:
     assert delta(epsilon) < 1e-5 < delta(0.99 * epsilon)
 
 
-@pytest.mark.parametrize("epsilon", [0.5, 8])
+def test_counting_labels_costs_the_training_patients_one_gaussian_release() -> None:
+    counting = SETTINGS.model_copy(update={"label_noise_multiplier": SETTINGS.statistics_noise_multiplier})
+    assert compute_epsilon(counting, Usage(train=30)) == compute_epsilon(SETTINGS, Usage(30, statistics=1))
+    assert compute_epsilon(counting, Usage(evaluate=3)) == compute_epsilon(SETTINGS, Usage(evaluate=3))
+
+
+@pytest.mark.parametrize(("epsilon", "label_noise"), [(0.5, None), (8, 1.0)])
 @pytest.mark.slow
-def test_calibration_spends_the_target_on_training_and_on_votes(epsilon: float) -> None:
-    settings = calibrate(SETTINGS.model_copy(update={"epsilon": epsilon}))
+def test_calibration_spends_the_target_on_training_and_on_votes(
+    epsilon: float, label_noise: float | None
+) -> None:
+    settings = calibrate(
+        SETTINGS.model_copy(update={"epsilon": epsilon, "label_noise_multiplier": label_noise})
+    )
     for usage in (Usage(30, 0, 2), Usage(0, 3, 2), None):
         assert 0.98 * epsilon < compute_epsilon(settings, usage) <= epsilon
     one, two = (compose_tasks([(settings, Usage(30, 3, 2))] * count, 1e-5) for count in (1, 2))
@@ -66,6 +76,7 @@ def test_calibration_spends_the_target_on_training_and_on_votes(epsilon: float) 
         {"training": {"trainer": "own"}, "plugin": "0x" + "11" * 32},
         {"data": {"max_vote_examples": 100}},
         {"data": {"stratum_weights": "equal"}},
+        {"privacy": {"label_noise_multiplier": 5}},
     ],
 )
 def test_a_combination_that_is_not_covered_is_invalid(changes: dict[str, Any]) -> None:
