@@ -37,7 +37,7 @@ class DifferentialPrivacy(SpecModel):
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.
         label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
-            and keeps to itself. Required if the task states a mix of labels.
+            per task. Required if the task states a mix of labels.
     """
 
     unit: PrivacyUnit

@@ -115,7 +115,8 @@ class TaskSpec(SpecModel):
             raise ValueError("privacy.max_steps must be at least training.steps")
         if (get_label_shares(self.data) is None) != (self.privacy.label_noise_multiplier is None):
             raise ValueError(
-                "set privacy.label_noise_multiplier if, and only if, data.stratum_weights is a mix of labels"
+                "set privacy.label_noise_multiplier if, and only if, the task has labels "
+                'and data.stratum_weights is not "examples"'
             )
         return self
 

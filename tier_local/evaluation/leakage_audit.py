@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import date
 from functools import cached_property
+from itertools import chain, count
 from pathlib import Path
 
 import numpy as np
@@ -34,6 +35,7 @@ from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.privacy import attacks
 from tier_local.privacy.accounting import find_epsilon_violation
+from tier_local.training.label_offsets import draw_offsets, with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import average_groups
 
@@ -132,6 +134,9 @@ class LeakageAudit:
         self._trained = [units[index] for index in np.flatnonzero(self._is_member_N)] + units[MAX_TARGETS:]
         writes_text = spec.data.tags.learns_free_text
         self._canaries = [self._plant_canary(copies) for copies in canary_copies if writes_text]
+        examples, indices = list(chain(*self._trained)), count()
+        self._patients = [[next(indices) for _ in unit] for unit in self._trained]
+        self._examples = with_offsets(examples, draw_offsets(spec, examples, self._patients))
         self._learner = Learner(self._kind, spec, threads, device)
 
     def run(
@@ -169,13 +174,11 @@ class LeakageAudit:
 
     def train_round(self, adapter: Tensors, number: int) -> Tensors:
         """Train for one round, as the only hospital of a consortium would."""
-        training, examples = self._spec.training, [each for unit in self._trained for each in unit]
-        indices, seed = iter(range(len(examples))), str(self._random.random())
-        patients = [[next(indices) for _ in unit] for unit in self._trained]
+        training, examples, seed = self._spec.training, self._examples, str(self._random.random())
         for inner_round in range(1, training.inner_rounds + 1):
             steps = None if training.gradient_averaging else training.select_steps(len(examples), inner_round)
             adapter = self._learner.train(
-                adapter, examples, seed, number, lambda *_: None, steps, patients=patients
+                adapter, examples, seed, number, lambda *_: None, steps, patients=self._patients
             ).tensors
         return adapter
 

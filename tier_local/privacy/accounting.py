@@ -71,7 +71,7 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
     single = _find_noise(lambda noise: ((noise, 1.0, 1),), epsilon, delta)
     statistics = _round_up(single * math.sqrt(max(1, jobs) / _STATISTICS_SHARE))
     shared = ((statistics, 1.0, jobs),) if jobs else ()
-    labels = settings.label_noise_multiplier and _round_up(single / math.sqrt(_LABEL_SHARE))
+    labels = _round_up(single / math.sqrt(_LABEL_SHARE)) if settings.label_noise_multiplier else None
 
     def find_noise(rate: float, count: int, others: _History) -> float:
         return _find_noise(lambda noise: ((noise, rate, count), *others), epsilon, delta)
@@ -92,8 +92,8 @@ def _list_histories(settings: DifferentialPrivacy, usage: Usage) -> list[_Histor
     training = (settings.noise_multiplier, settings.sample_rate, usage.train)
     votes = (settings.vote_noise_multiplier, 1.0, usage.evaluate)
     statistics = (settings.statistics_noise_multiplier, 1.0, usage.statistics)
-    labels = _count_once(settings.label_noise_multiplier) if usage.train else ()
-    histories = (training, *labels, statistics), (votes, statistics)
+    counting = _count_once(settings.label_noise_multiplier) if usage.train else ()
+    histories = (training, *counting, statistics), (votes, statistics)
     return [tuple(each for each in history if each[2]) for history in histories]
 
 

@@ -124,7 +124,8 @@ def _run_trial_round(
     training = spec.training
     batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
     one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
-    trial = spec.model_copy(update={"training": one_step})
+    privacy = spec.privacy and spec.privacy.model_copy(update={"sample_rate": 1.0})
+    trial = spec.model_copy(update={"training": one_step, "privacy": privacy})
     limit_to_free_memory()
     learner = create_learner(site, load_task_kind(site, spec), trial, device, lambda: None)
     # The initial adapter is not available here. Zeros need the same time and memory.
@@ -132,7 +133,8 @@ def _run_trial_round(
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)
     if training.trainer != BUILTIN_TRAINER:
         return f"evaluation works; the trainer {training.trainer} is installed but was not run"
-    learner.train(parent, train_examples[:batch_size], "doctor", 1, lambda _done, _total: None)
+    batch = train_examples[:batch_size]
+    learner.train(parent, batch, "doctor", 1, lambda *_: None, patients=[[at] for at in range(len(batch))])
     return "a training step and an evaluation succeeded"
 
 

@@ -12,17 +12,18 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 import numpy as np
+from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import JobKind
-from contracts.task.data import get_label_shares, get_strata
+from contracts.task.data import get_strata
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.data.records import group_by_unit
 from tier_local.errors import PolicyRefusalError
 from tier_local.kinds.base import AnyKind
 from tier_local.privacy.accounting import find_epsilon_violation
-from tier_local.privacy.noise import Patients, sample_gaussian, sample_patients
+from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.privacy.votes import release_loss_sums
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, vote_groups
@@ -33,7 +34,7 @@ from tier_local.site.records import Dataset, Part, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import compute_private_statistics, compute_statistics
-from tier_local.training.label_offsets import compute_offsets, estimate_offsets, with_offsets
+from tier_local.training.label_offsets import compute_offsets, draw_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
 from tier_local.training.task_model import AnyExample, ProgressCallback
 
@@ -80,8 +81,8 @@ class Mechanism(ABC):
         """Return the indices of the examples that are sampled and clipped together, or None if none are."""
 
     @abstractmethod
-    def adjust(self, dataset: Dataset) -> Sequence[AnyExample]:
-        """Return the training examples, with label offsets unless the learner may count the labels itself."""
+    def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
+        """Return a permit's training examples, with label offsets unless the learner may count labels."""
 
     @abstractmethod
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
@@ -155,7 +156,7 @@ class _Plain(Mechanism):
     def group(self, dataset: Dataset) -> None:
         return None
 
-    def adjust(self, dataset: Dataset) -> Sequence[AnyExample]:
+    def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
         return dataset.examples
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
@@ -223,16 +224,24 @@ class _Private(Mechanism):
     def group(self, dataset: Dataset) -> Patients:
         return group_by_unit(dataset.records, self._settings.unit)
 
-    def adjust(self, dataset: Dataset) -> Sequence[AnyExample]:
-        spec, std = self._scope.spec, self._settings.label_noise_multiplier
-        if std and (shares := get_label_shares(spec.data)):
-            # One record of each patient, so the sensitivity is 1.
-            labels = [dataset.examples[at].stratum for (at,) in sample_patients(self.group(dataset), 1.0, 1)]
-            counts_S = np.bincount(np.array(labels, int), minlength=len(shares))
-            offsets_S = estimate_offsets(counts_S + sample_gaussian(len(shares), std), shares, std)
-            with consent.open_ledger(self._scope.site.state_folder) as ledger:
-                ledger.add_offsets(spec.digest, offsets_S.tolist())
-        return self._with_stored_offsets(dataset.examples)
+    def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
+        scope = self._scope
+        if self._settings.label_noise_multiplier and self._read_offsets() is None:
+            with scope.lock_log() as (log, _):
+                has_trained = self._open_account(scope.require_policy(), log).released.train > 0
+            if has_trained:
+                raise PolicyRefusalError(
+                    Rule.PRIVACY_BUDGET,
+                    f"{consent.LEDGER_FILE} is older than the egress log: restore the newest",
+                )
+            # Votes use the offsets even if this round is never released.
+            RecordStore(scope).log_use(dataset.records)
+            offsets_S = draw_offsets(scope.spec, dataset.examples, self.group(dataset))
+            assert offsets_S is not None
+            with consent.open_ledger(scope.site.state_folder) as ledger:
+                ledger.add_offsets(scope.spec.digest, offsets_S.tolist())
+        # Read again: a concurrent job may have stored its draw first.
+        return with_offsets(dataset.examples, self._read_offsets())
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return {}
@@ -250,7 +259,7 @@ class _Private(Mechanism):
         if patients:
             examples = [selection.heldout.examples[index] for patient in patients for index in patient]
             # Separately, and with the training patients' offsets, so no held-out patient affects another.
-            adjusted = self._with_stored_offsets(examples)
+            adjusted = with_offsets(examples, self._read_offsets())
             losses = learner.evaluate_per_example(adapters, adjusted, progress, separately=True)
             sizes = list(map(len, patients))
             for column, name in enumerate(adapters):
@@ -272,10 +281,10 @@ class _Private(Mechanism):
             return 1
         return len(self._scope.spec.training.select_steps(0, self._scope.request.inner_round.number))
 
-    def _with_stored_offsets(self, examples: Sequence[AnyExample]) -> Sequence[AnyExample]:
+    def _read_offsets(self) -> NDArray[np.float64] | None:
         with consent.open_ledger(self._scope.site.state_folder) as ledger:
             offsets = ledger.find_offsets(self._scope.spec.digest)
-        return examples if offsets is None else with_offsets(examples, np.array(offsets))
+        return None if offsets is None else np.array(offsets)
 
     def _claim(self, dataset: Dataset) -> Dataset:
         """Reserve the patients for this use, and leave out those that the task's other use has taken."""

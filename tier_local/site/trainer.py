@@ -75,7 +75,7 @@ class Trainer:
         else:
             trained = self._model.learner.train(
                 self._start,
-                self._permit.mechanism.adjust(self._dataset),
+                self._permit.mechanism.add_offsets(self._dataset),
                 self._seed,
                 self._request.job.round_number,
                 self._progress,

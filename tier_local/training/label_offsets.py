@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares
 from tier_local.errors import InvalidInputError
+from tier_local.privacy.noise import Patients, sample_gaussian, sample_patients
 from tier_local.training.task_model import AnyExample, ExampleT, ModelLoader
 
 if TYPE_CHECKING:
@@ -50,14 +52,22 @@ def compute_offsets(
     return np.where(mask & (counts_S == 0), MASKED, offsets_S)
 
 
-def estimate_offsets(
-    counts_S: NDArray[np.float64], shares: Sequence[float], std: float
-) -> NDArray[np.float64]:
-    """Return the offsets for counts with Gaussian noise of this standard deviation, `(S,)`.
+def draw_offsets(
+    spec: TaskSpec, examples: Sequence[AnyExample], patients: Patients
+) -> NDArray[np.float64] | None:
+    """Return a private task's offsets from noisy counts, `(S,)`; None if it states no mix of labels.
 
-    Noise hides whether a label is absent or rare, so none is masked. More noise shrinks them towards 0.
+    The task's ε covers one call. Noise hides whether a label is absent or rare, so none is masked, and more
+    noise shrinks the offsets towards 0.
     """
-    counts_S, pseudocount = counts_S.clip(min=0), max(_PSEUDOCOUNT, std / 2)
+    std = spec.privacy.label_noise_multiplier if spec.privacy else None
+    if std is None or (shares := get_label_shares(spec.data)) is None:
+        return None
+    counts_S = sample_gaussian(len(shares), std)
+    # One record of each patient, so the sensitivity is 1.
+    for (index,) in sample_patients(patients, rate=1, max_records=1):
+        counts_S[examples[index].stratum] += 1
+    counts_S, pseudocount = counts_S.round().clip(min=0), max(_PSEUDOCOUNT, std / 2)
     return np.asarray(np.log((counts_S + pseudocount) / (counts_S.sum() * np.array(shares) + pseudocount)))
 
 

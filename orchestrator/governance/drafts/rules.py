@@ -245,7 +245,7 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
         settings["data"] = template.data.model_dump(include=_INHERITED_DATA_KEYS, exclude_none=True)
         settings["data"] |= _given(form, _DATA_FIELDS)
         # The weights were chosen for the template's strata.
-        if (form.labels or form.strata) == get_strata(template.data):
+        if (form.labels or form.strata) == get_strata(template.data) and form.kind == template.data.kind:
             settings["data"] |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
         elif template.privacy and not (form.labels and template.privacy.label_noise_multiplier):
             # The hub cannot calibrate noise, so it never adds a use of the budget.

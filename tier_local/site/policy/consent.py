@@ -1,7 +1,8 @@
 """Consent ledger: which records each round used, and which records and patients were withdrawn.
 
 The ledger is a SQLite database that never leaves the hospital. It stores keyed hashes, not text. A round
-counts as using every record that it could sample from, even if its steps drew only some.
+counts as using every record that it could sample from, even if its steps drew only some. The ledger also
+holds private tasks' noisy label offsets.
 
 Invariants:
 
@@ -231,7 +232,7 @@ class ConsentLedger:
         rows = self._database.execute("SELECT offsets FROM private_offsets WHERE task = ?", [task_digest])
         return next((json.loads(text) for (text,) in rows), None)
 
-    def copy_private_uses(self, folder: Path) -> None:
+    def copy_private_state(self, folder: Path) -> None:
         """Add the reservations and label offsets from a newer copy of this ledger, if `folder` has one."""
         if (file := folder.resolve() / LEDGER_FILE).exists():
             with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:

@@ -1,7 +1,8 @@
 """A hospital's privacy budget per task and per data set, kept as rows of its egress log.
 
 A charge is on disk before the work starts, and pays for one release, whose row names it. Work that is killed
-has released nothing, so the next attempt takes over its charge and draws fresh noise.
+has released nothing, so the next attempt takes over its charge and draws fresh noise. Only the label counts
+are kept, for which the first charge for training pays.
 
 A backup lacks all later charges. It therefore contains `RESTORED_FILE`, which stops private tasks until
 `recover_from_state` or `assume_spent` has brought the budget up to date.
@@ -72,14 +73,18 @@ class TaskAccount:
     task_digest: str
     settings: DifferentialPrivacy
 
+    @property
+    def released(self) -> Usage:
+        """The work whose results have been sent."""
+        used = _list_used_charges(self.log.rows)
+        return _sum_usage(event for number, event in self._charges.items() if number in used)
+
     def require(self, use: JobKind, count: int) -> None:
         """Raise `PolicyRefusalError` unless this many more steps or jobs could be released.
 
         Training also needs room for the rest of the task, which is worth little if it stops halfway.
         """
-        used = _list_used_charges(self.log.rows)
-        released = _sum_usage(event for number, event in self._charges.items() if number in used)
-        usage = self._add(released, use, count)
+        usage = self._add(self.released, use, count)
         self._check_dataset(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
 
     def charge(self, use: JobKind, count: int, now_unix_s: int) -> int:
@@ -219,7 +224,7 @@ def recover_from_state(state_folder: Path, newer_folder: Path) -> None:
                 f"{newer_folder} lacks {consent.LEDGER_FILE}: copy the whole state folder"
             )
         with consent.open_ledger(state_folder) as ledger:
-            ledger.copy_private_uses(newer_folder)
+            ledger.copy_private_state(newer_folder)
         # An interrupted recovery has appended some of them already.
         known = Counter(row.entry.model_dump_json() for row in log.rows)
         for row in newer:

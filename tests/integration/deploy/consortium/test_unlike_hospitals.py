@@ -30,6 +30,19 @@ def test_the_shared_model_knows_a_diagnosis_that_only_one_network_sees(tmp_path:
     assert train_and_test("tabular-classification", sites, admit([3] * 200), tmp_path) > 0.6
 
 
+def test_a_network_twenty_times_larger_does_not_stop_the_task(tmp_path: Path) -> None:
+    generator = np.random.default_rng(1)
+    centres = generator.normal(0, 0.8, (18, 16))
+    *sites, test = (
+        [
+            {"labs": generator.normal(centres[at % 18]).round(3).tolist(), "label": f"d{at % 18}"}
+            for at in range(size)
+        ]
+        for size in (100, 100, 100, 2000, 360)
+    )
+    assert train_and_test("tabular-classification", sites, test, tmp_path) > 0.7
+
+
 def scan(count: int, background: int, contrast: int, label: str) -> Rows:
     pixels = np.random.default_rng([count, background]).uniform(size=(count, 8, 8))
     pixels[:, :4] += label == "shadow"

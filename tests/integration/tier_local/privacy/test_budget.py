@@ -9,6 +9,7 @@ import pytest
 
 from contracts.job import JobKind
 from tests.integration.collegium.machine.test_backup import back_up, restore
+from tests.support.devices import run_doctor
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
@@ -135,13 +136,23 @@ def test_a_weaker_or_overstated_guarantee_is_refused(site: Site, task: DraftedTa
     assert {work_anew(site, weaker, kind) for kind in ("train", "evaluate", "statistics")} == {Rule.PRIVACY}
 
 
+def test_the_doctors_trial_round_passes_and_costs_nothing(site: Site, task: DraftedTask) -> None:
+    trial = run_doctor(site.hospital.settings, task.spec)["trial round"]
+    assert trial.state == "ok", trial.detail
+    assert not any(row.entry.kind == "privacy" for row in read_rows(site.hospital.settings.state_folder))
+
+
 def test_records_without_patients_are_refused(site: Site, task: DraftedTask) -> None:
     write_rows(site.home / "records/train.jsonl", ({"fields": row} for row in make_table(20)))
     assert work_anew(site, task) is Rule.PRIVACY
 
 
 def test_no_reply_shows_that_no_record_fits_the_task(site: Site, task: DraftedTask) -> None:
-    probe = approve_variant(site, task, data=task.spec.data.model_dump() | {"labels": ["rare", "rarer"]})
+    probe = approve_variant(
+        site,
+        task,
+        data=task.spec.data.model_dump() | {"labels": ["rare", "rarer"], "stratum_weights": "equal"},
+    )
     assert {work_anew(site, probe, kind) for kind in ("train", "evaluate", "statistics")} == {None}
 
 

@@ -28,6 +28,7 @@ from tier_local.privacy.accounting import calibrate
 from tier_local.privacy.attacks import bound_epsilon
 from tier_local.tasks.check import load_records
 from tier_local.training import dp_sgd
+from tier_local.training.label_offsets import with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.task_model import AnyExample
 
@@ -115,7 +116,9 @@ def test_sensitivity_of_language_models(
 @pytest.mark.parametrize("labels", [["a", "b"], ["yes", "no"]])
 def test_sensitivity_of_choices(chat: ChatTask, labels: list[str]) -> None:
     data = {"kind": "choices", "template": "plain", "labels": labels, "max_tokens": 32}
-    assert_sensitivity(load_learner(chat, "frozen_a", data=data), make_examples())
+    learner = load_learner(chat, "frozen_a", data=data)
+    for offsets_S in (None, np.array([0.5, -2.0])):
+        assert_sensitivity(learner, with_offsets(make_examples(), offsets_S))
 
 
 @pytest.mark.parametrize("case", KINDS)

@@ -9,9 +9,11 @@ import pytest
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
+from tier_local.errors import InnerRoundError
+from tier_local.rules import Rule
 from tier_local.site import mechanisms
 from tier_local.site.policy import consent
-from tier_local.training import dp_sgd
+from tier_local.training import dp_sgd, label_offsets
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 NOISE = 6.0
@@ -55,7 +57,7 @@ def used(monkeypatch: pytest.MonkeyPatch) -> set[tuple[float, ...]]:
 def test_each_patient_counts_once_under_the_tasks_noise(
     network: SimulatedNetwork, used: set, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mechanisms, "sample_gaussian", lambda _count, std: np.array([-std, std]))
+    monkeypatch.setattr(label_offsets, "sample_gaussian", lambda _count, std: np.array([-std, std]))
     network.train()
     (offsets,) = used
     assert np.exp(offsets) * (20 + NOISE / 2) - NOISE / 2 == pytest.approx([39 - NOISE, 1 + NOISE])
@@ -69,8 +71,10 @@ def test_later_rounds_and_a_recovered_ledger_keep_the_first_draw(
     network.train(2)
     shutil.copytree(state, old)
     (state / consent.LEDGER_FILE).unlink()
+    with pytest.raises(InnerRoundError, match=Rule.PRIVACY_BUDGET.value):
+        network.train(3)
     with consent.open_ledger(state) as ledger:
-        ledger.copy_private_uses(old)
+        ledger.copy_private_state(old)
     network.train(3)
     assert len(used) == 1
 
