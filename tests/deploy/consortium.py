@@ -8,16 +8,17 @@ import re
 import shutil
 import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import httpx
 
 from tests.chain.anvil import Anvil, start_anvil
-from tests.deploy.machines import Machine, machines
+from tests.deploy.machines import Machine, machines, run_together
 from tests.deploy.pages import Page
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import until
@@ -120,8 +121,13 @@ class Consortium:
 
 
 @contextmanager
-def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterator[Consortium]:
-    """Follow the guide. ``settings`` are added to `hub init`."""
+def consortium(
+    folder: Path,
+    *more_machines: str,
+    meanwhile: Sequence[Callable[[Consortium], None]] = (),
+    **settings: object,
+) -> Iterator[Consortium]:
+    """Follow the guide, and run ``meanwhile`` beside it. ``settings`` are added to `hub init`."""
     names, page = ["hub", "council", *more_machines], Page("deploy-hub.md")
     with (
         NetworkHosts.create("chain", *names) as hosts,
@@ -133,7 +139,7 @@ def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterato
             machine.variables["RPC_URL"] = "https://chain.example.org"
         shutil.copy(folder / CERTIFICATE, deployed.hub.file("/usr/local/share/ca-certificates/chain.crt"))
         deployed.hub.run("update-ca-certificates")
-        _set_up_hub(deployed, settings)
+        run_together(partial(_set_up_hub, deployed, settings), *(partial(job, deployed) for job in meanwhile))
         yield deployed
 
 

@@ -8,9 +8,11 @@ import os
 import secrets
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from operator import call
 from pathlib import Path
 
 import psutil
@@ -124,6 +126,12 @@ class Machine:
         )
         # With pip among them, `venv` would not create its command.
         self.run("rm -r /opt/collegium/lib/*/site-packages/pip{,-*}")
+
+
+def run_together(*jobs: Callable[[], object]) -> None:
+    """Run jobs for different machines in parallel: installers and commands each use only one core."""
+    with ThreadPoolExecutor(len(jobs)) as pool:
+        list(pool.map(call, jobs))
 
 
 @contextmanager

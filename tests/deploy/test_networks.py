@@ -8,8 +8,9 @@ import csv
 import json
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
@@ -20,7 +21,7 @@ import collegium
 from contracts.digests import file_digest
 from deploy.demo import random_llama, toy_data
 from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, WAIT_S, Consortium, consortium
-from tests.deploy.machines import SOURCES, Machine, boot
+from tests.deploy.machines import SOURCES, Machine, boot, run_together
 from tests.deploy.pages import Page, commands_in
 from tests.support.flower_rig import until
 from tests.support.tinyproxy import CREDENTIALS
@@ -30,6 +31,7 @@ pytestmark = pytest.mark.timeout(3600)
 OFFLINE_PAGE, MAINTENANCE_PAGE = Page("offline.md"), Page("maintenance.md")
 DIRECT, PROXIED = NETWORKS = ("aurora", "boreas")
 MODEL = "/srv/random-llama"
+INSTALL_HOSPITAL = "deploy/install.sh hospital"
 TASK_TIMEOUT_S = 1_500.0
 
 
@@ -41,6 +43,10 @@ def step(name: str, network: str) -> str:
         if network == DIRECT
         else text.replace("--group 1", "--group 2").replace("--site", "--server-port 443 --site")
     )
+
+
+def at_both(job: Callable[[str], object]) -> None:
+    run_together(*(partial(job, network) for network in NETWORKS))
 
 
 def find(pattern: str, output: str) -> str:
@@ -103,21 +109,30 @@ def set_up_node(deployed: Consortium, folder: Path, network: str) -> str:
     return node.follow(commands, COLLEGIUM_CA_FILE="/root/chain.pem")
 
 
+def install_from_source(deployed: Consortium) -> None:
+    provide_model(hospital := deployed.machines[f"{DIRECT}-site"])
+    hospital.follow(INSTALL_HOSPITAL)
+    hospital.variables["MODEL"] = MODEL
+
+
+def install_from_bundle(deployed: Consortium) -> None:
+    builder, hospital = deployed.machines["proxy"], deployed.machines[f"{PROXIED}-site"]
+    provide_model(builder)
+    builder.run(OFFLINE_PAGE["build"], online=True, MODEL=MODEL)
+    builder.copy(f"{SOURCES}/dist/collegium-hospital", hospital, "/root/collegium-hospital")
+    (planted := hospital.file("/root/collegium-hospital/wheels/planted.whl")).symlink_to("/etc/hosts")
+    assert hospital.attempt(OFFLINE_PAGE["install"])[0] == 2
+    planted.unlink()
+    hospital.variables["MODEL"] = find(r"--model (\S+)", hospital.run(OFFLINE_PAGE["install"]))
+
+
 def set_up_hospital(deployed: Consortium, network: str, ca_fingerprint: str) -> None:
     node, hospital = deployed.machines[network], deployed.machines[f"{network}-site"]
-    commands, model = step("hospital", network), MODEL
+    install, commands = step("hospital", network).split("\n", 1)
+    assert install == INSTALL_HOSPITAL
     if network == PROXIED:
-        provide_model(builder := deployed.machines["council"])
-        builder.run(OFFLINE_PAGE["build"], online=True, MODEL=MODEL)
-        builder.copy(f"{SOURCES}/dist/collegium-hospital", hospital, "/root/collegium-hospital")
-        (planted := hospital.file("/root/collegium-hospital/wheels/planted.whl")).symlink_to("/etc/hosts")
-        assert hospital.attempt(OFFLINE_PAGE["install"])[0] == 2
-        planted.unlink()
-        model = find(r"--model (\S+)", hospital.run(OFFLINE_PAGE["install"]))
-        commands = add_proxy_option(commands.removeprefix("deploy/install.sh hospital"))
-    else:
-        provide_model(hospital)
-    key = find_fingerprint(hospital.follow(commands, CA_FINGERPRINT=ca_fingerprint, MODEL=model))
+        commands = add_proxy_option(commands)
+    key = find_fingerprint(hospital.follow(commands, CA_FINGERPRINT=ca_fingerprint))
     home, request, signed = "/var/lib/collegium-hospital", "hospital-1.request.zip", "hospital-1.signed.zip"
     hospital.copy(f"{home}/kit/request/{request}", node, f"/root/{request}")
     node.follow(step("certify", network), KEY=key)
@@ -128,18 +143,18 @@ def wait_until_ready(node: Machine) -> None:
     node.run("curl -sS --fail-with-body --retry 100 --retry-delay 3 --retry-all-errors 127.0.0.1:8111/readyz")
 
 
-def approve_at_hospitals(deployed: Consortium) -> None:
-    for network in NETWORKS:
-        hospital = deployed.machines[f"{network}-site"]
-        deployed.machines["author"].copy("/root/task/task.json", hospital, "/root/task.json")
-        hospital.follow(NETWORK_PAGE["hospital approves"], typed="yes\n")
+def approve_at_hospital(deployed: Consortium, network: str) -> None:
+    hospital = deployed.machines[f"{network}-site"]
+    deployed.machines["author"].copy("/root/task/task.json", hospital, "/root/task.json")
+    hospital.follow(NETWORK_PAGE["hospital approves"], typed="yes\n")
 
 
 def run_task(deployed: Consortium, task: int) -> list[Any]:
     """Approve a task at both nodes, wait for its end, and return its rounds."""
     path = f"/v1/tasks/{task}"
     until(lambda: deployed.request("GET", path).is_success, WAIT_S, "the task")
-    for network in NETWORKS:
+
+    def approve(network: str) -> None:
         wait_until_ready(node := deployed.machines[network])
         node.follow(step("node approves", network).replace("--task 1", f"--task {task}"), typed="yes\n")
 
@@ -147,6 +162,7 @@ def run_task(deployed: Consortium, task: int) -> list[Any]:
         state = deployed.request("GET", path).json()
         return bool(state["rounds_played"] == state["terms"]["rounds"] or state.get("is_stopped_early"))
 
+    at_both(approve)
     until(is_over, TASK_TIMEOUT_S, "the last round")
     rounds: list[Any] = deployed.request("GET", f"{path}/rounds").json()["items"]
     assert (rounds[0]["phase"], len(rounds[0]["proposals"]), rounds[0]["faults"]) == ("final", 2, [])
@@ -158,10 +174,11 @@ def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iter
     folder, sites = tmp_path_factory.mktemp("networks"), [f"{network}-site" for network in NETWORKS]
     NETWORK_PAGE.commands_run = 0
     toy_data.build(1, folder / "records", NETWORKS, 1)
-    with consortium(folder, "proxy", "author", *NETWORKS, *sites) as created:
+    installs = install_from_bundle, install_from_source
+    with consortium(folder, "proxy", "author", *NETWORKS, *sites, meanwhile=installs) as created:
         machines = created.machines
         put_behind_proxy(machines["proxy"], machines[PROXIED], machines[f"{PROXIED}-site"])
-        actions = []
+        actions, fingerprints = [], {}
         for network, site in zip(NETWORKS, sites, strict=True):
             output = set_up_node(created, folder, network)
             number, check = find(r"enrolment (\d+)", output), find(r"((?:\d{5} ){5}\d{5})", output)
@@ -169,8 +186,9 @@ def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iter
                 step("approve the enrolment", network), ENROLMENT=number, CHECK=check
             )
             actions.append(find_action(approval))
-            set_up_hospital(created, network, find_fingerprint(output))
+            fingerprints[network] = find_fingerprint(output)
             export_records(folder / "records" / network / "hospital-1/train.jsonl", machines[site])
+        at_both(lambda network: set_up_hospital(created, network, fingerprints[network]))
         created.sign(*actions)
         yield created
 
@@ -185,15 +203,13 @@ def test_new_hospital_passes_the_doctor_through_its_services_proxy(deployed: Con
 
 def test_first_model_takes_at_most_40_commands(deployed: Consortium) -> None:
     author, node = deployed.machines["author"], deployed.machines[PROXIED]
-    hospitals = [deployed.machines[f"{network}-site"] for network in NETWORKS]
-    author.copy_packages(hospitals[0])
+    author.copy_packages(hospital := deployed.machines[f"{DIRECT}-site"])
     provide_model(author)
-    hospitals[0].copy("/root/notes.csv", author)
+    hospital.copy("/root/notes.csv", author)
     deployed.send_profile("admin", author, "/root")
     deployed.sign(find_action(author.follow(NETWORK_PAGE["task"], MODEL=MODEL)))
-    approve_at_hospitals(deployed)
-    for hospital in hospitals:
-        hospital.follow(NETWORK_PAGE["records"])
+    at_both(partial(approve_at_hospital, deployed))
+    at_both(lambda network: deployed.machines[f"{network}-site"].follow(NETWORK_PAGE["records"]))
     rounds = run_task(deployed, 1)
     node.follow(NETWORK_PAGE["fetch"])
     assert file_digest(node.file("/root/trained/adapter.safetensors")) in {
@@ -221,6 +237,29 @@ def test_restore_never_writes_with_roots_privileges(deployed: Consortium) -> Non
     assert not hospital.file("/etc/planted").exists()
 
 
+def restore(deployed: Consortium) -> None:
+    node, hospital = deployed.machines[DIRECT], deployed.machines[f"{DIRECT}-site"]
+    node.follow("deploy/install.sh node")
+    hospital.follow(INSTALL_HOSPITAL)
+    node.follow(MAINTENANCE_PAGE["node restore"] + MAINTENANCE_PAGE["node starts"])
+    assert "User=collegium-server" in node.run("systemctl show collegium-server")
+    provide_model(hospital)
+    hospital.follow(MAINTENANCE_PAGE["hospital restore"], MODEL=MODEL)
+    assert "paused" in run_json(hospital, "hospital status")["problems"]
+    assert run_json(hospital, "hospital withdraw --line 1 --dry-run")["rounds"]
+    hospital.follow(MAINTENANCE_PAGE["hospital resumes"])
+
+
+def upgrade(deployed: Consortium) -> None:
+    for role, name in (("node", PROXIED), ("hospital", f"{PROXIED}-site")):
+        machine, installer = (
+            deployed.machines[name],
+            "deploy/" if role == "node" else "bash ~/collegium-hospital/",
+        )
+        assert machine.attempt(f"collegium {role} upgrade")[0] == 3, "it refuses while running"
+        machine.follow(MAINTENANCE_PAGE["upgrade"].replace("deploy/", installer), ROLE=role)
+
+
 def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, tmp_path: Path) -> None:
     machines = deployed.machines
     with ExitStack() as stack:
@@ -234,24 +273,12 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
             for file in (f"{role}-backup.zip", *(("notes.csv", "task.json") if role == "hospital" else ())):
                 old.copy(f"/root/{file}", machines[name])
             machines[name].copy_packages(old)
-            machines[name].follow(f"deploy/install.sh {role}")
-        machines[DIRECT].follow(MAINTENANCE_PAGE["node restore"] + MAINTENANCE_PAGE["node starts"])
-        assert "User=collegium-server" in machines[DIRECT].run("systemctl show collegium-server")
-        provide_model(hospital := machines[f"{DIRECT}-site"])
-        hospital.follow(MAINTENANCE_PAGE["hospital restore"], MODEL=MODEL)
-        assert "paused" in run_json(hospital, "hospital status")["problems"]
-        assert run_json(hospital, "hospital withdraw --line 1 --dry-run")["rounds"]
-        hospital.follow(MAINTENANCE_PAGE["hospital resumes"])
-
-        for role, name in (("node", PROXIED), ("hospital", f"{PROXIED}-site")):
-            assert machines[name].attempt(f"collegium {role} upgrade")[0] == 3, "it refuses while running"
-            installer = "deploy/" if role == "node" else "bash ~/collegium-hospital/"
-            machines[name].follow(MAINTENANCE_PAGE["upgrade"].replace("deploy/", installer), ROLE=role)
+        run_together(partial(restore, deployed), partial(upgrade, deployed))
 
         author, create = machines["author"], commands_in(NETWORK_PAGE["task"])[-1]
         author.run("sed -i s/my-task/second-task/ ~/task.toml; rm -r ~/task")
         deployed.sign(find_action(author.run(create.replace("--rounds 3", "--rounds 1"))))
-        approve_at_hospitals(deployed)
+        at_both(partial(approve_at_hospital, deployed))
         run_task(deployed, 2)
 
 
