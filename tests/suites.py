@@ -89,6 +89,9 @@ SUITES = {
     ),
     "network": Suite(("network",), processes=1),
     "release": Suite(("deploy/containers/test_release.py",), processes=1),
+    "kubernetes": Suite(
+        ("deploy/containers/test_kubernetes.py",), processes=1, prerequisites=("var/tools/.containers",)
+    ),
     "containers": Suite(("deploy/containers",), processes=1, prerequisites=("var/tools/.containers",)),
     "deploy-hub": Suite(("deploy/test_hub.py",), processes=1),
     "deploy-network": Suite(("deploy",), processes=1),
@@ -96,21 +99,26 @@ SUITES = {
 }
 
 ROTATION = (
-    ("containers",),
-    ("deploy-hub", "network"),
-    ("deadlines",),
-    ("compatibility", "release"),
-    ("protocol",),
-    ("bench",),
-    ("hub", "dashboard"),
-    ("federation",),
-    ("training",),
-    ("guides", "examples"),
-    ("tier-faults",),
-    ("hub-faults",),
-    ("deploy-network",),
+    "federation",
+    "training",
+    "guides",
+    "tier-faults",
+    "examples",
+    "hub-faults",
+    "deploy-network",
+    "containers",
+    "deploy-hub",
+    "deadlines",
+    "compatibility",
+    "protocol",
+    "bench",
+    "hub",
+    "network",
+    "kubernetes",
+    "dashboard",
+    "release",
 )
-"""The suites that `rotation` stands for: one row per day (UTC), in turn. A row may take 25 minutes."""
+"""`rotation` stands for one of these each day (UTC), in turn. Split a suite that takes over 23 minutes."""
 
 
 def find_suite(file: PurePath, markers: Set[str]) -> str | None:
@@ -122,7 +130,7 @@ def parse_suites(text: str) -> list[str]:
     """Expand a comma-separated list of suites, `all` (every suite but `gpu`) and `rotation`."""
     choices: dict[str, Sequence[str]] = {name: [name] for name in SUITES}
     choices["all"] = [name for name in SUITES if name != "gpu"]
-    choices["rotation"] = ROTATION[datetime.now(UTC).toordinal() % len(ROTATION)]
+    choices["rotation"] = [ROTATION[datetime.now(UTC).toordinal() % len(ROTATION)]]
     try:
         return list(dict.fromkeys(name for choice in text.split(",") for name in choices[choice]))
     except KeyError as error:

@@ -25,7 +25,7 @@ from tests.bench._size import TINY
 from tests.support import kind_data
 from tests.support.kind_data import Rows
 
-_FIRST_SEED = int(os.environ.get("FIRST_SEED") or (1 if TINY else 101))
+_FIRST_SEED = int(os.environ.get("FIRST_SEED") or (1 if TINY else 104))
 SEEDS = range(_FIRST_SEED, _FIRST_SEED + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
 """The seeds to report. To choose a default setting, use others: `FIRST_SEED=1`, up to seed 20."""
 _TABLE = "tabular-classification"

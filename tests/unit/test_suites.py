@@ -2,7 +2,6 @@
 
 import argparse
 import re
-from itertools import chain
 from pathlib import PurePath
 
 import pytest
@@ -26,7 +25,7 @@ def test_the_suites_name_existing_paths() -> None:
 
 def test_ci_runs_every_suite_in_turn() -> None:
     (named,) = re.findall(r"^make test SUITE=(\S+),rotation$", (REPOSITORY / ".ci/run").read_text(), re.M)
-    assert {"core", *parse_suites(named), *chain(*ROTATION)} == set(parse_suites("all"))
+    assert {"core", *parse_suites(named), *ROTATION} == set(parse_suites("all"))
 
 
 def test_the_contributing_guide_lists_every_suite() -> None:
