@@ -62,6 +62,7 @@ SUITES = {
     # Deadlines pass in real time here, so nothing may run beside these.
     "deadlines": Suite(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
     "tier-faults": Suite(("e2e", "integration"), marker="fault"),
+    "flower-faults": Suite(("faults/test_killed_flower.py",), processes=1),
     "hub-faults": Suite(("faults",), processes=3),
     "privacy": Suite(
         ("e2e/test_private_task.py", "integration/tier_local/privacy", "unit/tier_local/privacy")
@@ -99,6 +100,12 @@ SUITES = {
 }
 
 ROTATION = (
+    "flower-faults",
+    "hub",
+    "network",
+    "kubernetes",
+    "dashboard",
+    "release",
     "federation",
     "training",
     "guides",
@@ -112,11 +119,6 @@ ROTATION = (
     "compatibility",
     "protocol",
     "bench",
-    "hub",
-    "network",
-    "kubernetes",
-    "dashboard",
-    "release",
 )
 """`rotation` stands for one of these each day (UTC), in turn. Split a suite that takes over 23 minutes."""
 
