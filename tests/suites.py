@@ -62,7 +62,8 @@ SUITES = {
     # Deadlines pass in real time here, so nothing may run beside these.
     "deadlines": Suite(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
     "tier-faults": Suite(("e2e", "integration"), marker="fault"),
-    "flower-faults": Suite(("faults/test_killed_flower.py",), processes=1),
+    # These mostly wait for timeouts, so they all run at once.
+    "flower-faults": Suite(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
     "hub-faults": Suite(("faults",), processes=3),
     "privacy": Suite(
         ("e2e/test_private_task.py", "integration/tier_local/privacy", "unit/tier_local/privacy")
