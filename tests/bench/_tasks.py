@@ -187,6 +187,7 @@ def build_default_task(seed: int) -> Task:
     settings = {
         "name": spec.name,
         "model": str(spec.base_model.source),
+        "rounds": PROFILE.terms["rounds"],
         "hospital_size": records,
         "data": spec.data.model_dump(exclude_unset=True),
         "training": {"learning_rate": recommend_learning_rate(task.model)},
