@@ -11,7 +11,7 @@ from statistics import median_low
 
 MAX_MEDIAN_RATIO = 2
 MIN_SITE_CAP = 25
-"""The lowest cap for hospitals, in records. Without it, five patients could weigh as much as thousands."""
+"""The `min_cap` for hospitals, in records, so that five patients do not weigh as much as thousands."""
 _MAX_SIZE = 1 << 32
 _FRACTION_BITS = 8
 
@@ -20,11 +20,11 @@ def cap_weights(sizes: Sequence[int], min_cap: int = 1) -> list[int]:
     """Return each member's weight: its size, but at most a cap that is the same for all.
 
     The cap is twice the lower median. It is lowered further until any group of fewer than half of the members
-    has less than half of the weight, whatever sizes they state. Two members weigh the same.
+    has less than half of the weight, whatever sizes they state. Of two members, it is the smaller size.
 
     Args:
         sizes: One size per member. 0 stands for a withheld size, which counts as the median of the others.
-        min_cap: The cap is never lower. The guarantee then needs honest members of at least this size.
+        min_cap: A small median does not push the cap below this. The limit on a minority still can.
 
     Example:
         ```python
@@ -42,9 +42,9 @@ def cap_weights(sizes: Sequence[int], min_cap: int = 1) -> list[int]:
         return sum(weights[:minority]) >= sum(weights[minority:])
 
     # A cap of 1 makes all weights equal, so it is never too high.
-    caps = range(1, MAX_MEDIAN_RATIO * median + 1)
+    caps = range(1, max(MAX_MEDIAN_RATIO * median, min_cap) + 1)
     cap = caps[bisect_left(caps, True, key=is_too_high) - 1]
-    return [min(size, max(cap, min_cap)) for size in filled]
+    return [min(size, cap) for size in filled]
 
 
 def compute_network_weights(records: Mapping[str, int]) -> dict[str, int]:

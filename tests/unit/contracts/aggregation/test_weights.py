@@ -25,7 +25,15 @@ def test_weights(sizes: list[int], weights: list[int]) -> None:
     assert cap_weights(sizes) == weights
 
 
-@pytest.mark.parametrize("min_cap", [1, 100])
+@pytest.mark.parametrize(
+    ("sizes", "weights"),
+    [([5, 500], [5, 25]), ([5, 5, 500], [5, 5, 9]), ([5, 5, 500, 500], [5, 5, 25, 25])],
+)
+def test_min_cap_yields_to_the_limit_on_a_minority(sizes: list[int], weights: list[int]) -> None:
+    assert cap_weights(sizes, min_cap=25) == weights
+
+
+@pytest.mark.parametrize("min_cap", [1, 100, 10_000])
 @pytest.mark.parametrize("members", [3, 4, 5, 8, 16])
 def test_no_stated_sizes_give_a_minority_half_of_the_weight(members: int, min_cap: int) -> None:
     minority = (members - 1) // 2
