@@ -48,6 +48,8 @@ def _evaluate(seed: int, *, baselines: bool) -> collegium.Evaluation:
             baselines=baselines,
             policy={"min_group_records": 1} if TINY else None,
             out=Path(folder, "run"),
+            # Rounding depends on the number of threads, and on a busy machine they wait for each other.
+            threads=1,
         )
         evaluation = trained.evaluate(test)
     sys.stderr.write(f"seed {seed}:\n{evaluation}\n")
