@@ -22,7 +22,8 @@ def closest_majority(products_NN: Float64Array) -> list[float]:
     divisors_N = np.where(norms_N > 0, norms_N, np.inf)
     cosines_NN = products_NN / (divisors_N[:, None] * divisors_N)
     kept = np.argsort(np.sort(-cosines_NN, axis=1)[:, half], kind="stable")[: half + 1]
-    max_norm = np.sort(norms_N)[half]
+    # Of two updates both are kept, and the upper median would clip neither.
+    max_norm = np.sort(norms_N)[half if len(norms_N) > 2 else 0]
     return [
         float(index in kept) * (1.0 if norm <= max_norm else float(max_norm / norm))
         for index, norm in enumerate(norms_N)

@@ -315,7 +315,7 @@ def _plan_probes(
         if own and _compute_norm(each, parent) > max_norm:
             mixed = build(f"mix-{at}", (own, _OWN_STEP), (each, _MIXED_STEP))
             probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP)), step / _MIXED_STEP))
-        elif not own and step != _MIXED_STEP:
+        elif not own and step != _MIXED_STEP and spec.privacy is None:
             probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP)), scale=step / _MIXED_STEP))
     return probes
 

@@ -1106,7 +1106,7 @@ terms-dishonest = Eine Runde mit { $seats } Verbünden übersteht { $n ->
        *[other] { $n } unehrliche Verbünde
     }.
 terms-dishonest-all = Nehmen alle { $seats } teil, übersteht sie { $n }.
-terms-dishonest-more = Sind es mehr, können sie eine Runde blockieren oder bestimmen.
+terms-dishonest-more = Sind es mehr, können sie eine Runde blockieren oder bestimmen. Sind die ehrlichen Verbünde uneins, kann schon einer den Ausschlag geben oder die Aufgabe stoppen.
 terms-time = Fristen: { $training } für das Training, { $scoring } für Bewertung und Commit, je { $revealing } für Öffnung und Reveal sowie { $attesting } für die Attestierung.
 terms-tolerance = Ein Vorschlag wird angenommen, sofern er das Modell laut den Votern nicht deutlich verschlechtert (Effekt unter { $limit } Nats).
 terms-points = Eine finale Runde vergibt bis zu 1.000 Punkte, zu gleichen Anteilen an ihre Proposer. Ein angenommener Vorschlag erhält seinen Anteil, sofern der Verbund keine Stimme schuldig bleibt. Ein mehrheitlich abgelehnter kostet ebenso viel. Punkte belegen die Teilnahme, nicht den Aufwand oder den Wert der Daten.

@@ -1109,7 +1109,7 @@ terms-dishonest = A round of { $seats } networks survives { $n ->
        *[other] { $n } dishonest networks
     }.
 terms-dishonest-all = If all { $seats } take part, it survives { $n }.
-terms-dishonest-more = More can block or decide a round.
+terms-dishonest-more = More can block or decide a round. Where the honest networks disagree, even one can tip a vote or stop the task.
 terms-time = Time limits: { $training } for training, { $scoring } for scoring and committing, { $revealing } each for opening and revealing, and { $attesting } for attesting.
 terms-tolerance = A proposal is accepted unless the voters find that it makes the model clearly worse (an effect below { $limit } nats).
 terms-points = A final round awards up to 1,000 points, in equal shares for its proposers. An accepted proposal earns its share, unless its network owes a vote. One that a majority refuses costs as much. Points record participation, not effort or the value of data.

@@ -94,6 +94,7 @@ def test_closest_majority_leaves_out_a_minority_of_copies(attacker: list[float])
 
 def test_closest_majority_clips_a_boosted_update() -> None:
     assert run_rule("closest_majority", [[1024.0], [2.0], [1.0]])[0] == 2
+    assert run_rule("closest_majority", [[1024.0], [2.0]])[0] == 2
 
 
 def test_geometric_median_of_a_triangle_is_its_fermat_point() -> None:

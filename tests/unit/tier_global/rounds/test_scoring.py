@@ -121,6 +121,15 @@ def test_no_proposal_changes_the_score_of_another(others: tuple[float, ...]) -> 
     assert list(FakeVoter().scores(at_levels(*levels))) == alone
 
 
+@pytest.mark.parametrize(("privacy", "probes"), [(None, ["step-0", "mix-0"]), (PRIVACY, ["step-0"])])
+def test_a_voter_without_a_proposal_does_not_scale_up_noise(
+    privacy: DifferentialPrivacy | None, probes: list[str]
+) -> None:
+    voter = FakeVoter()
+    voter.scores(at_levels(0.5), SPEC.model_copy(update={"data": to_tabular(SPEC).data, "privacy": privacy}))
+    assert voter.jobs == [[*probes, "all"]]
+
+
 @pytest.mark.parametrize(
     ("round_number", "changes", "scale"),
     [
