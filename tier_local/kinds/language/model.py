@@ -62,7 +62,7 @@ class CausalLmModel(TaskModel[Example]):
         device: torch.device,
         attn_implementation: AttnImplementation | None,
     ) -> None:
-        self._spec, self.device = spec, device
+        self._spec, self._encoder, self.device = spec, encoder, device
         self._objective = build_objective(encoder, get_label_shares(spec.data))
         model, self.adapter = self._load(folder, device, attn_implementation)
         self.dtype = model.dtype
@@ -83,7 +83,7 @@ class CausalLmModel(TaskModel[Example]):
         # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
         # else.
         self.adapter.module.train(self._spec.training.gradient_checkpointing)
-        is_cached = self._should_cache(len(examples), round_examples)
+        is_cached = self._should_cache(examples, round_examples)
         if self._spec.privacy is not None and not self.per_example_layers:
             # Patients share no pass here, so not even rounding depends on another patient.
             separate = [self._objective.training_row(examples[index]) for index in needed]
@@ -220,16 +220,19 @@ class CausalLmModel(TaskModel[Example]):
         cache = ActivationCache(self._model, frozen_blocks, self.device)
         return cache if frozen_blocks and cache.is_exact() else None
 
-    def _should_cache(self, examples: int, round_examples: int) -> bool:
+    def _should_cache(self, examples: Sequence[Example], round_examples: int) -> bool:
         """Return whether caching the training examples' activations would save time.
 
-        The choice affects rounding, so it must not depend on what the cache holds.
+        The choice affects rounding, so it must not depend on what the cache holds, or under differential
+        privacy on what a record contains.
         """
-        return (
-            self._activations is not None
-            and self._activations.can_hold(examples * require_language_data(self._spec.data).max_tokens)
-            and round_examples >= _MIN_CACHED_EPOCHS * examples
-        )
+        if self._activations is None or round_examples < _MIN_CACHED_EPOCHS * len(examples):
+            return False
+        if self._spec.privacy is None:
+            tokens = sum(map(self._encoder.count_tokens, examples))
+        else:
+            tokens = len(examples) * require_language_data(self._spec.data).max_tokens
+        return self._activations.can_hold(tokens)
 
     def _score_chunks(
         self, hidden_NH: Tensor, positions: TargetPositions

@@ -308,6 +308,20 @@ def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
     assert train_and_evaluate(make_learner(folder, spec)[0], "one") == pytest.approx(cold, abs=1e-4)
 
 
+def test_short_examples_are_cached_although_full_length_ones_would_not_fit(
+    folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    training = {"steps": 3, "batch_size": 4, "learning_rate": 0.001, "seed": 1}
+    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
+    parent, examples = adapters.create_initial_adapter(LORA, base(folder), seed=1), make_random_examples(12)
+    monkeypatch.setattr(ActivationCache, "can_hold", lambda _, tokens: tokens < 12 * spec.data.max_tokens)
+    learner, _ = make_learner(folder, spec)
+    learner.train(parent, examples, "one", 1, lambda *_: None)
+    frozen = learner.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
+    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+    learner.train(parent, examples, "two", 1, lambda *_: None)
+
+
 def test_gradient_from_cached_activations_matches_a_full_pass(
     folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
