@@ -78,7 +78,7 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
         settings = merge_settings(settings, _recommend_for_privacy(given, hospital_size, min_steps))
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
-    if get_setting(given, "data.labels") and not is_language:
+    if get_setting(given, "data.labels"):
         settings["tolerance"] = _recommend_tolerance(merge_settings(settings, given), hospital_size)
     return settings
 

@@ -193,7 +193,8 @@ def build_default_task(seed: int) -> Task:
         "training": {"learning_rate": recommend_learning_rate(task.model)},
     }
     draft = Draft.parse(settings).expand()
-    task = task.with_spec(**{name: draft[name] for name in ("training", "aggregation", "compression")})
+    sections = ("training", "aggregation", "compression", "tolerance_micronats")
+    task = task.with_spec(**{name: draft[name] for name in sections})
     # Whole batches are faster, and differ only by rounding.
     task = task.with_training(seed=seed, micro_batch_size=None)
     return replace(task, term_overrides={"rounds": PROFILE.terms["rounds"]})

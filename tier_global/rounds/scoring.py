@@ -269,7 +269,8 @@ def score_proposals(
 def compute_harm_scale(spec: TaskSpec, round_number: int) -> float:
     """Return the factor for a round's negative scores: 1, and more once the learning rate has decayed."""
     schedule, is_classifier = spec.training.schedule, spec.data.labels and not spec.data.tags.generates_text
-    # Other tasks' tolerances are narrow already, and a private vote's noise does not shrink with the updates.
+    # A task without labels has a narrow tolerance already. A language model's honest scores vary as much in
+    # late rounds, and so does a private vote's noise.
     if schedule.rounds is None or not is_classifier or spec.privacy is not None:
         return 1
     return max(1, _LATE_LR_RATIO / schedule.compute_decay((round_number - 0.5) / schedule.rounds))

@@ -104,6 +104,13 @@ def test_only_a_mix_of_labels_gets_noise_for_counting_them(mix: object, noise: f
     assert noisy.to_spec().privacy.label_noise_multiplier == noise
 
 
+def test_a_language_model_with_labels_gets_a_classifiers_tolerance() -> None:
+    chat = CHAT.update({"hospital_size": 600})
+    choices = chat.update({"data": {"kind": "choices", "prompt": "{text}", "labels": ["yes", "no"]}})
+    tolerances = [each.to_terms(each.to_spec()).tolerance_micronats for each in (chat, choices)]
+    assert tolerances == [50_000, 100_000]
+
+
 def test_missing_noise_is_computed_once_and_widens_the_tolerance() -> None:
     def calibrate(privacy: DifferentialPrivacy) -> DifferentialPrivacy:
         return privacy.model_copy(update={"noise_multiplier": 1.0, "vote_noise_multiplier": 2.0})
