@@ -11,7 +11,7 @@ from statistics import median_low
 
 MAX_MEDIAN_RATIO = 2
 MIN_SITE_CAP = 25
-"""The `min_cap` for hospitals, in records, so that five patients do not weigh as much as thousands."""
+"""The `min_cap` for hospitals, in records, so that five patients are not half of a two-hospital network."""
 _MAX_SIZE = 1 << 32
 _FRACTION_BITS = 8
 
@@ -20,7 +20,8 @@ def cap_weights(sizes: Sequence[int], min_cap: int = 1) -> list[int]:
     """Return each member's weight: its size, but at most a cap that is the same for all.
 
     The cap is twice the lower median. It is lowered further until any group of fewer than half of the members
-    has less than half of the weight, whatever sizes they state. Of two members, it is the smaller size.
+    has less than half of the weight, whatever sizes they state. Of two members, it is the smaller size,
+    or `min_cap` if that is larger.
 
     Args:
         sizes: One size per member. 0 stands for a withheld size, which counts as the median of the others.

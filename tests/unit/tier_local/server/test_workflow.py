@@ -79,7 +79,7 @@ class Sites:
         ((20, 20, 10), {}, 3),
         ((70, 20, 10), {"site_weights": "equal"}, 4),
         ((2**53, 20, 10), {}, 150 / 59),
-        ((80, 10, 0), {}, 120 / 45),
+        ((80, 10, 0), {}, 120 / 39),
         ((0, 0, 0), {}, 4),
     ],
     ids=["by examples", "equal", "capped", "one count withheld", "all counts withheld"],
