@@ -190,14 +190,14 @@ class Terms(BaseModel):
         return count_tolerated_dishonest(self.min_seats, self.voters)
 
     def describe_fault_tolerance(self) -> str:
-        """Say how many dishonest networks these terms survive."""
+        """Say in one sentence how many dishonest networks these terms survive."""
         limit, larger = count_tolerated_dishonest(MAX_SEATS, self.voters), "and no more in a larger one"
         if limit > self.tolerated_dishonest:
             larger = f"and fewer than half of the seats in a larger one, up to {limit}"
         return (
             f"These terms survive {_pluralize(self.tolerated_dishonest, 'dishonest network')} in a round of "
-            f"{self.min_seats} seats, {larger}; more can block or decide a round. "
-            "Where the honest networks disagree, even one can tip a vote or stop the task."
+            f"{self.min_seats} seats, {larger}; more can block or decide a round, "
+            "and where the honest ones disagree, even one can tip a vote or stop the task."
         )
 
     @property
