@@ -9,7 +9,7 @@ import pytest
 import torch
 from transformers import PreTrainedModel
 
-from contracts.adapter.manifest import FloatArray, Manifest
+from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource
@@ -285,12 +285,23 @@ def make_random_examples(count: int) -> list[Example]:
     return [Example(row, row < 0, i % 2) for i, row in enumerate(rows)]
 
 
+def make_lora_task(folder: Path, spec: TaskSpec, batch_size: int) -> tuple[TaskSpec, Tensors]:
+    """Return a spec whose first block is frozen, and its initial adapter."""
+    training = {"steps": 3, "batch_size": batch_size, "learning_rate": 0.001, "seed": 1}
+    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
+    return spec, adapters.create_initial_adapter(LORA, base(folder), seed=1)
+
+
+def forbid_frozen_blocks(learner: Learner, parent: Tensors) -> None:
+    frozen = learner.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
+    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+
+
 def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
     folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    training = {"steps": 3, "batch_size": 16, "learning_rate": 0.001, "seed": 1}
-    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
-    parent, examples = adapters.create_initial_adapter(LORA, base(folder), seed=1), make_random_examples(120)
+    spec, parent = make_lora_task(folder, spec, batch_size=16)
+    examples = make_random_examples(120)
 
     def train_and_evaluate(learner: Learner, seed: str) -> list[float]:
         trained = learner.train(parent, examples, seed, 1, lambda *_: None).tensors
@@ -300,8 +311,7 @@ def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
     warm, _ = make_learner(folder, spec)
     for seed in ("two", "three"):
         train_and_evaluate(warm, seed)
-    frozen = warm.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
-    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+    forbid_frozen_blocks(warm, parent)
     assert train_and_evaluate(warm, "one") == cold
 
     monkeypatch.setattr(ActivationCache, "is_exact", lambda _: False)
@@ -311,27 +321,23 @@ def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
 def test_short_examples_are_cached_although_full_length_ones_would_not_fit(
     folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    training = {"steps": 3, "batch_size": 4, "learning_rate": 0.001, "seed": 1}
-    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
-    parent, examples = adapters.create_initial_adapter(LORA, base(folder), seed=1), make_random_examples(12)
+    spec, parent = make_lora_task(folder, spec, batch_size=4)
+    examples = make_random_examples(12)
     monkeypatch.setattr(ActivationCache, "can_hold", lambda _, tokens: tokens < 12 * spec.data.max_tokens)
     learner, _ = make_learner(folder, spec)
     learner.train(parent, examples, "one", 1, lambda *_: None)
-    frozen = learner.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
-    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+    forbid_frozen_blocks(learner, parent)
     learner.train(parent, examples, "two", 1, lambda *_: None)
 
 
 def test_gradient_from_cached_activations_matches_a_full_pass(
     folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    training = {"steps": 3, "batch_size": 4, "learning_rate": 0.001, "seed": 1}
-    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
-    parent, examples = adapters.create_initial_adapter(LORA, base(folder), seed=1), make_random_examples(12)
+    spec, parent = make_lora_task(folder, spec, batch_size=4)
+    examples = make_random_examples(12)
     warm, _ = make_learner(folder, spec)
     warm.compute_gradient(parent, examples, range(len(examples)), lambda *_: None)
-    frozen = warm.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
-    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+    forbid_frozen_blocks(warm, parent)
     monkeypatch.setattr(ActivationCache, "is_exact", lambda _: False)
 
     cached, expected = (
