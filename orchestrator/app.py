@@ -11,6 +11,7 @@ from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
 
 from collegium.web import openapi, problems
+from collegium.web.header_limits import HeaderLimitMiddleware
 from collegium.web.headers import HeadersMiddleware
 from contracts.protocol.deployment import Deployment
 from orchestrator import dashboard
@@ -57,7 +58,6 @@ from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
-from orchestrator.web.header_limits import HeaderLimitMiddleware
 from orchestrator.web.timeouts import TimeoutMiddleware
 from orchestrator.webhooks import routes as webhooks
 

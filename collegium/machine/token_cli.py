@@ -62,7 +62,7 @@ def build_token_app(machine: "Machine") -> typer.Typer:
     def revoke(
         token_id: Annotated[int, typer.Argument(help="The token's id.")], config: ConfigOption = None
     ) -> CommandResult:
-        """Revoke a token."""
+        """Revoke a token and all that derive from it."""
         store = _open_store(machine, config)
         store.revoke_token(token_id)
         store.add_command_event(f"revoke token {token_id}")

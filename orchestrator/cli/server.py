@@ -1,7 +1,6 @@
 """`collegium hub serve`, and the settings helpers for commands that run on the hub's machine."""
 
 import os
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
@@ -19,8 +18,6 @@ if TYPE_CHECKING:
     from orchestrator.settings import Settings
 
 _SHUTDOWN_TIMEOUT_S = 2
-_RESERVED_FILE_DESCRIPTORS = 256
-"""File descriptors kept free for the database and artifacts."""
 
 
 def _export_path(variable: str, file: Path | None) -> None:
@@ -60,43 +57,29 @@ def serve(_config: ConfigOption = None) -> None:
     """Serve the REST API and the dashboard on the configured host and port."""
     import uvicorn
 
+    from collegium.web.connections import prepare_server
     from orchestrator.app import create_app_from_environment
-    from orchestrator.web.connections import IDLE_S, MAX_CONNECTIONS, Connections
 
     settings = become_hub_user()
     require_hardened_settings(settings)
     resolve_setting(settings.deployment)
     resolve_setting(settings.app_options)
     require_schema(settings)
-    limit = min(MAX_CONNECTIONS, _raise_open_file_limit() - _RESERVED_FILE_DESCRIPTORS)
-    proxies = resolve_setting(settings.proxies)
+    options = prepare_server(resolve_setting(settings.proxies))
     app = create_app_from_environment()
     restore_full_collections()
     uvicorn.run(
         app,
         host=settings.host,
         port=settings.port,
-        http=Connections(limit, proxies).protocol,  # type: ignore[arg-type]
         # The app configures logging for the whole process.
         log_config=None,
-        access_log=False,
         # Server-sent event streams never close by themselves.
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
-        server_header=False,
-        ws="none",
-        timeout_keep_alive=IDLE_S,
         proxy_headers=bool(settings.trusted_proxies),
         forwarded_allow_ips=settings.trusted_proxies,
+        **options,
     )
-
-
-def _raise_open_file_limit() -> int:
-    """Raise the soft limit on open files to the hard limit, and return it."""
-    import resource
-
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 @contextmanager

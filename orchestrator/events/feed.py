@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from collegium.web.errors import TooManyRequestsError, UnavailableError
+from collegium.web.rate_limiter import RateLimiter
 from contracts.api.identity import Role
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import Database
@@ -20,7 +21,6 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent, is_visible
 from orchestrator.web.access.concurrency_limiter import ConcurrencyLimiter
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.queueing import run_in_slot
 
 _POLL_S = 0.2

@@ -1,12 +1,10 @@
-"""API tokens: 256 random bits, shown once and stored as SHA-256 (random secrets need no slow hash).
+"""The hub's API tokens.
 
 A token has a role, an expiry and an optional scope. It never has more permissions than its creator. The first
 tokens are created on the hub's own machine.
 """
 
-import hashlib
 import os
-import secrets
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -20,6 +18,7 @@ from collegium.system.files import atomic_writer
 from collegium.web.audit_context import audit_as, build_local_context
 from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from collegium.web.keyset import Key, Page
+from collegium.web.tokens import generate_secret, hash_secret, require_within_lifetime
 from contracts.api.base import Name, StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
@@ -34,8 +33,6 @@ from orchestrator.web.bodies import Body
 
 DEFAULT_LIFETIME_S = 90 * 86_400
 MAX_LIFETIME_S = 366 * 86_400
-_PREFIX = "collegium_"
-_TOKEN_BYTES = 32
 MAX_TOKENS_PER_NODE = 100
 """Applies separately to tokens that operators create and to tokens from node sign-in."""
 BY_KEY = "sign-in by key"
@@ -168,7 +165,7 @@ class TokenService:
             NotAllowedError: It exceeds the caller's permissions or lifetime, or came from node sign-in.
             UnauthenticatedError: The caller's own token has just been revoked or rotated.
         """
-        secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
+        secret, now_unix_s = generate_secret(), self.clock.now_unix_s()
         permissions.require_recent_sign_in(caller, self.clock.now_unix_s())
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
@@ -181,7 +178,7 @@ class TokenService:
                 _require_no_longer(caller, now_unix_s + lifetime_s)
                 record.signer = revocation.find_signer(unit, caller)
             record.issuers = sorted({*record.issuers, *issuers} - {revocation.format_label(record)})
-            record.secret_hash = _hash(secret)
+            record.secret_hash = hash_secret(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))
         return TokenSecretResponse.from_source(_response(record), secret=secret)
@@ -204,7 +201,7 @@ class TokenService:
 
         The lookup is by the hash of 256 random bits, so its timing does not help an attacker.
         """
-        return self._lookups.submit(_hash(token))
+        return self._lookups.submit(hash_secret(token))
 
     def _authenticate_all(self, token_hashes: Sequence[str]) -> Sequence[Principal | None]:
         now_unix_s = self.clock.now_unix_s()
@@ -286,9 +283,9 @@ class TokenService:
             signer: The signing key that it is tied to, if any.
             issuers: The credentials that it is derived from.
         """
-        secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
+        secret, now_unix_s = generate_secret(), self.clock.now_unix_s()
         new = TokenRecord(
-            secret_hash=_hash(secret),
+            secret_hash=hash_secret(secret),
             name=request.name,
             role=request.role,
             node=request.node,
@@ -343,8 +340,8 @@ def _require_within(
 
 def _require_no_longer(caller: Principal, expires_unix_s: int) -> None:
     """Raise if a caller other than an admin would get a token that outlives their own."""
-    if caller.role != "admin" and expires_unix_s > caller.expires_unix_s:
-        raise NotAllowedError("only a new read-only token may expire later than your own")
+    if caller.role != "admin":
+        require_within_lifetime(expires_unix_s, caller.expires_unix_s)
 
 
 def _validate_request(request: TokenCreateRequest) -> None:
@@ -363,11 +360,3 @@ def _validate_request(request: TokenCreateRequest) -> None:
             request.operations
         ):
             raise UnprocessableError("a read-only token can have only operations that change nothing")
-
-
-def _new_secret() -> str:
-    return _PREFIX + secrets.token_urlsafe(_TOKEN_BYTES)
-
-
-def _hash(token: str) -> str:
-    return hashlib.sha256(token.encode(errors="replace")).hexdigest()

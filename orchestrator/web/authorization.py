@@ -12,19 +12,22 @@ from starlette.types import Scope
 
 from collegium.web.audit_context import set_audit_caller
 from collegium.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
+from collegium.web.connections import assign_to_account
 from collegium.web.errors import UnauthenticatedError
 from collegium.web.media_types import JsonRequest, JsonRoute
 from collegium.web.preconditions import apply_etag
+from contracts.api.identity import Role
 from orchestrator.web.access import permissions
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.connections import assign_to_account
 from orchestrator.web.idempotency.handler import handle_idempotently
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.queueing import run_in_slot
 from orchestrator.web.services import Services, get_services
 
+MAX_CONNECTIONS: dict[Role, int] = {"admin": 2048, "coordinator": 2048, "operator": 256, "auditor": 256}
+"""Per principal."""
 _READING = frozenset({"GET", "HEAD"})
 
 _bearer = HTTPBearer(auto_error=False, description="A token from `collegium admin tokens`.")
@@ -82,7 +85,7 @@ class AuthenticatedRoute(JsonRoute):
             request = JsonRequest.wrap(plain_request)
             services = get_services(request)
             principal = await _authenticated(request, services)
-            assign_to_account(request.scope, principal)
+            assign_to_account(request.scope, principal.account, MAX_CONNECTIONS[principal.role])
             set_audit_caller(principal.name, principal.role, principal.account)
             services[Throttle].check_request(principal, operation)
             request.state.principal = principal

@@ -12,13 +12,12 @@ from typing import Any, Protocol, TypeVar
 from starlette.requests import ClientDisconnect
 from starlette.types import Scope
 
+from collegium.web.connections import CONNECTION
 from collegium.web.errors import ApiError
 from contracts.errors import ProtocolError
 
 logger = logging.getLogger(__name__)
 
-CONNECTION = "collegium_connection"
-"""Key of the `ClientConnection` in a request's state. Absent under other ASGI servers."""
 _DISCONNECTED = "collegium_waited_in_vain"
 _running: set[Task[Any]] = set()
 """Strong references to running tasks, which the event loop holds only weakly."""

@@ -9,7 +9,7 @@ from typing import Protocol
 import uvicorn
 from fastapi import FastAPI
 
-from orchestrator.web.connections import Connections
+from collegium.web.connections import Connections
 
 DEADLINE_S = 60.0
 

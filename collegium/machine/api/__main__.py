@@ -5,6 +5,7 @@ A failure exits with code 1, on which a supervisor retries. A broken API must no
 
 import os
 import shutil
+import ssl
 import sys
 import tempfile
 from dataclasses import replace
@@ -13,16 +14,17 @@ from pathlib import Path
 
 import uvicorn
 
-from collegium.cli.output import CommandError, bad_input
+from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.machine.api.app import MachineApi, create_app
 from collegium.machine.api.store import ApiStore
 from collegium.machine.errors import translate_errors
+from collegium.system.api_settings import ApiSettings
 from collegium.system.files import locked_folder
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import SandboxError, enter_sandbox
 from collegium.system.settings_file import resolve_paths, stop_when_changed
+from collegium.web.connections import MAX_HANDSHAKES, prepare_server
 
-_MAX_CONNECTIONS = 200
 _SHUTDOWN_TIMEOUT_S = 5
 
 
@@ -48,25 +50,32 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
         create_app(api, file),
         host=settings.host,
         port=settings.port,
-        ssl_certfile=settings.certificate_file,
-        ssl_keyfile=settings.key_file,
-        # Unlike httptools, h11 limits the size of a request's headers.
-        http="h11",
-        ws="none",
+        loop="asyncio",
+        # asyncio accepts a whole backlog at once.
+        backlog=MAX_HANDSHAKES,
+        # uvicorn does not know of the TLS layer, and would announce a plain URL.
+        log_level="warning",
         proxy_headers=False,
-        server_header=False,
-        access_log=False,
-        limit_concurrency=_MAX_CONNECTIONS,
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+        **prepare_server(tls=_load_tls(settings)),
     )
-    try:
-        config.load()
-    except OSError as error:
-        raise bad_input(f"api.certificate_file or api.key_file is unusable: {error}") from error
+    config.load()
     enter_sandbox(replace(sandbox, write=(file.parent, *sandbox.write)))
     # Only now, because the sandbox does not cover threads that exist already.
     stop_when_changed(file, apply_edit, CommandError)
+    print_status(f"serving {settings.url}")
     uvicorn.Server(config).run()
+
+
+def _load_tls(settings: ApiSettings) -> ssl.SSLContext | None:
+    if settings.certificate_file is None:
+        return None
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    try:
+        context.load_cert_chain(settings.certificate_file, settings.key_file)
+    except OSError as error:
+        raise bad_input(f"api.certificate_file or api.key_file is unusable: {error}") from error
+    return context
 
 
 def _main(module: str, file: Path, parent: int) -> None:

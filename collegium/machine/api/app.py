@@ -27,11 +27,13 @@ from collegium.machine.errors import translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import Check
 from collegium.system.sandbox import Sandbox
+from collegium.web.header_limits import HeaderLimitMiddleware
 from collegium.web.headers import HeadersMiddleware
 from collegium.web.media_types import JsonRoute
 from collegium.web.openapi import describe_routes
 from collegium.web.pagination import PagingDep
 from collegium.web.problems import install_error_handlers
+from collegium.web.rate_limiter import RateLimiter
 from contracts.api.base import ListPage
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 
@@ -44,6 +46,8 @@ _ABOUT = (
 )
 _DOCS_POLICY = "default-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'"
 _JOB_POLL_S = 0.25
+_AUDITED_REFUSALS, _AUDITED_REFUSAL_INTERVAL_S = 10, 3600
+"""Per address, so that a client without a valid token cannot fill the disk."""
 _ANONYMOUS_THREADS = anyio.CapacityLimiter(2)
 """Requests without a token must not occupy the threads that the others need."""
 
@@ -113,7 +117,9 @@ def create_app(api: MachineApi, settings_file: Path) -> FastAPI:
     app.openapi = cache(lambda: describe_routes(routes, api.title, _ABOUT))  # type: ignore[method-assign]
     app.state.api, app.state.settings_file, app.state.store = api, settings_file, ApiStore(settings_file)
     app.state.jobs = JobRunner(app.state.store)
+    app.state.refusals = RateLimiter(_AUDITED_REFUSALS, _AUDITED_REFUSAL_INTERVAL_S)
     install_error_handlers(app)
+    app.add_middleware(HeaderLimitMiddleware)
     # No HSTS: it would apply to every other service on the machine's host name.
     app.add_middleware(HeadersMiddleware, is_https=False)
     return app
@@ -188,7 +194,7 @@ def get_metrics(context: ContextDep) -> Response:
 
 @read.get("/v1/audit")
 def list_audit_events(context: ContextDep, paging: PagingDep) -> ListPage[AuditEvent]:
-    """List the changes that were attempted through this API, oldest first."""
+    """List the attempted changes and the requests with an invalid token, oldest first."""
     return paging.by_position(context.store.list_events())
 
 
@@ -222,14 +228,14 @@ def list_tokens(context: ContextDep, paging: PagingDep) -> ListPage[Token]:
 @policy.post("/v1/tokens", status_code=HTTPStatus.CREATED)
 def create_token(body: TokenRequest, context: ContextDep) -> NewToken:
     """Create a token. Its secret is shown only in this response."""
-    token = context.store.create_token(body)
+    token = context.store.create_token(body, context.token)
     context.audit(token.model_dump_json(exclude={"secret"}))
     return token
 
 
 @policy.delete("/v1/tokens/{token_id}", status_code=HTTPStatus.NO_CONTENT)
 def revoke_token(token_id: Id, context: ContextDep) -> None:
-    """Revoke a token."""
+    """Revoke a token and all that derive from it."""
     context.store.revoke_token(token_id)
 
 

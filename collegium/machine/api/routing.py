@@ -15,6 +15,8 @@ from collegium.cli.output import CommandError
 from collegium.machine.api.jobs import Operation
 from collegium.machine.api.store import ApiStore, Job, Scope, Token
 from collegium.machine.errors import translate_errors
+from collegium.web.addresses import normalize_address
+from collegium.web.connections import assign_to_account
 from collegium.web.errors import NotAllowedError, UnauthenticatedError, UnprocessableError
 from collegium.web.media_types import JsonRoute
 from collegium.web.preconditions import apply_etag
@@ -27,6 +29,7 @@ FILE_BODY = {"requestBody": {"required": True, "content": _BINARY}}
 FILE_RESPONSE: dict[str, Any] = {"response_class": Response, "responses": {200: {"content": _BINARY}}}
 """Options of an endpoint that returns a file."""
 
+_MAX_CONNECTIONS_PER_TOKEN = 64
 _BEARER = HTTPBearer(auto_error=False, description="A token of this machine. The hub's tokens are not valid.")
 _STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
 _STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409, "precondition_failed": 412}
@@ -43,6 +46,21 @@ def create_routers() -> tuple[APIRouter, ...]:
         )
         for scope in Scope
     )
+
+
+async def _authenticate(request: Request) -> Token:
+    """Return the request's token. Audits an invalid one, and raises `UnauthenticatedError`."""
+    store: ApiStore = request.app.state.store
+    if bearer := await _BEARER(request):
+        if token := await run_in_threadpool(store.authenticate, bearer.credentials):
+            assign_to_account(request.scope, f"token {token.id}", _MAX_CONNECTIONS_PER_TOKEN)
+            return token
+        address = normalize_address(request.client.host if request.client else "unknown")
+        if request.app.state.refusals.take(address) == 0:
+            # The route's pattern, so that the client chooses no text in the log.
+            action = f"{request.method} {request.scope['route'].path}"
+            await run_in_threadpool(store.add_event, f"address {address}", action, UnauthenticatedError.code)
+    raise UnauthenticatedError("send a valid token of this machine as `Authorization: Bearer TOKEN`")
 
 
 class _ScopedRoute(JsonRoute):
@@ -66,11 +84,7 @@ class _ScopedRoute(JsonRoute):
 
         async def authenticate_and_audit(request: Request) -> Response:
             store: ApiStore = request.app.state.store
-            bearer = await _BEARER(request)
-            if not bearer or not (token := await run_in_threadpool(store.authenticate, bearer.credentials)):
-                raise UnauthenticatedError(
-                    "send a valid token of this machine as `Authorization: Bearer TOKEN`"
-                )
+            token = request.state.token = await _authenticate(request)
             if request.method == "GET":
                 return await respond(request, token)
             # Not request.url, which the Host header can distort.
@@ -118,6 +132,12 @@ class Context:
         """The API's database."""
         store: ApiStore = self.request.app.state.store
         return store
+
+    @property
+    def token(self) -> Token:
+        """The caller's token."""
+        token: Token = self.request.state.token
+        return token
 
     def audit(self, detail: str) -> None:
         """Add arguments to the request's audit event. They must contain no record and no secret."""

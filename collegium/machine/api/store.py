@@ -1,7 +1,5 @@
 """The tokens, audit log and jobs of a node's or a hospital's REST API, in one SQLite file."""
 
-import hashlib
-import secrets
 import sqlite3
 import time
 from contextlib import closing
@@ -13,6 +11,8 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from collegium.machine.errors import NotFoundError
 from collegium.system.files import write_private
+from collegium.web.errors import UnauthenticatedError
+from collegium.web.tokens import generate_secret, hash_secret, require_within_lifetime
 from contracts.api.base import Name, StrictInteger
 
 API_FOLDER = "api"
@@ -27,10 +27,15 @@ CREATE TABLE IF NOT EXISTS tokens (
     id INTEGER PRIMARY KEY, hash BLOB UNIQUE, name TEXT, scope TEXT, expires_unix_s INTEGER,
     is_revoked INTEGER DEFAULT 0
 );
+CREATE TABLE IF NOT EXISTS issuers (token INTEGER PRIMARY KEY, issuer INTEGER);
 CREATE TABLE IF NOT EXISTS audit (
     id INTEGER PRIMARY KEY, time_unix_s INTEGER, actor TEXT, action TEXT, outcome TEXT, detail TEXT
 );
 CREATE TABLE IF NOT EXISTS jobs (id INTEGER PRIMARY KEY, job TEXT);
+"""
+_REVOKE = """
+WITH RECURSIVE derived(id) AS (VALUES (?) UNION SELECT token FROM issuers JOIN derived ON issuer = id)
+UPDATE tokens SET is_revoked = 1 WHERE id IN derived
 """
 
 
@@ -47,17 +52,21 @@ class Scope(StrEnum):
 
 
 class TokenRequest(BaseModel):
-    """A new token's name, scope and lifetime. Only a `read` token may be valid for more than 90 days."""
+    """A new token's name, scope and lifetime.
+
+    Only a `read` token may be valid for more than 90 days, or outlive the token that creates it. Without
+    `days`, any other expires with that token.
+    """
 
     model_config = ConfigDict(extra="forbid")
 
     name: Annotated[Name, Field(examples=["prometheus"])]
     scope: Scope
-    days: Annotated[StrictInteger, Field(ge=1, le=3650)] = MAX_WRITE_TOKEN_DAYS
+    days: Annotated[StrictInteger, Field(ge=1, le=3650)] | None = None
 
     @model_validator(mode="after")
     def _limit_lifetime(self) -> Self:
-        if self.scope is not Scope.READ and self.days > MAX_WRITE_TOKEN_DAYS:
+        if self.scope is not Scope.READ and self.days and self.days > MAX_WRITE_TOKEN_DAYS:
             raise ValueError(f"only a read token may be valid for more than {MAX_WRITE_TOKEN_DAYS} days")
         return self
 
@@ -79,7 +88,7 @@ class NewToken(Token):
 
 
 class AuditEvent(BaseModel):
-    """An attempted change. `outcome` is `ok`, an error code, or `started` if it has not finished."""
+    """An attempted change, or an invalid token. `outcome` is `ok`, an error code, or else `started`."""
 
     id: int
     time_unix_s: int
@@ -120,16 +129,33 @@ class ApiStore:
         with closing(self._connect()) as database:
             database.executescript(_TABLES)
 
-    def create_token(self, request: TokenRequest) -> NewToken:
-        """Create a token. Only the hash of its secret is stored."""
-        secret = f"collegium_{secrets.token_urlsafe(32)}"
-        token_id = self._write(
-            "INSERT INTO tokens (hash, name, scope, expires_unix_s) VALUES (?, ?, ?, ?)",
-            _hash(secret),
-            request.name,
-            request.scope.value,
-            int(time.time()) + request.days * _DAY_S,
-        )
+    def create_token(self, request: TokenRequest, issuer: Token | None = None) -> NewToken:
+        """Create a token. Only the hash of its secret is stored.
+
+        Args:
+            request: Its name, scope and lifetime.
+            issuer: The caller's token, with which the new one is revoked. None on the command line.
+
+        Raises:
+            NotAllowedError: It would outlive the issuer without being read-only.
+            UnauthenticatedError: The issuer has just been revoked.
+        """
+        secret = generate_secret()
+        expires_unix_s = int(time.time()) + (request.days or MAX_WRITE_TOKEN_DAYS) * _DAY_S
+        if issuer is not None and request.scope is not Scope.READ:
+            if request.days is None:
+                expires_unix_s = issuer.expires_unix_s
+            require_within_lifetime(expires_unix_s, issuer.expires_unix_s)
+        with closing(self._connect()) as database, database:
+            database.execute("BEGIN IMMEDIATE")
+            token_id = database.execute(
+                "INSERT INTO tokens (hash, name, scope, expires_unix_s) VALUES (?, ?, ?, ?)",
+                (_hash(secret), request.name, request.scope.value, expires_unix_s),
+            ).lastrowid
+            # A client can delay its request's body until after a revocation.
+            link = "INSERT INTO issuers SELECT ?, id FROM tokens WHERE id = ? AND NOT is_revoked"
+            if issuer is not None and not database.execute(link, (token_id, issuer.id)).rowcount:
+                raise UnauthenticatedError("your token has been revoked")
         return NewToken(**self._read("SELECT * FROM tokens WHERE id = ?", token_id)[0], secret=secret)
 
     def create_first_token(self) -> None:
@@ -153,10 +179,10 @@ class ApiStore:
         return [Token(**row) for row in self._read("SELECT * FROM tokens ORDER BY id")]
 
     def revoke_token(self, token_id: int) -> None:
-        """Revoke a token. Raises `NotFoundError` if it does not exist."""
+        """Revoke a token and all that derive from it. Raises `NotFoundError` if it does not exist."""
         if token_id not in (token.id for token in self.list_tokens()):
             raise NotFoundError(f"there is no token {token_id}")
-        self._write("UPDATE tokens SET is_revoked = 1 WHERE id = ?", token_id)
+        self._write(_REVOKE, token_id)
 
     def add_event(self, actor: str, action: str, outcome: str = "started") -> int:
         """Append an event to the audit log, and return its id."""
@@ -213,4 +239,4 @@ class ApiStore:
 
 
 def _hash(secret: str) -> bytes:
-    return hashlib.sha256(secret.encode()).digest()
+    return bytes.fromhex(hash_secret(secret))

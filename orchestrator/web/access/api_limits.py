@@ -9,12 +9,12 @@ import math
 import re
 from dataclasses import dataclass
 
+from collegium.web.addresses import normalize_address
 from collegium.web.errors import TooManyRequestsError
+from collegium.web.rate_limiter import RateLimiter
 from contracts.api.identity import Role
-from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 from orchestrator.web.access.principal import ROLES, Principal
-from orchestrator.web.access.rate_limiter import RateLimiter
 
 AUTH_FAILURE_BURST = 60
 """Failed authentications per address before responses are delayed."""

@@ -12,8 +12,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import Literal
 
+from collegium.web.addresses import normalize_address
 from contracts.api.identity import Role
-from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.principal import Principal
 
 MAX_AUTHENTICATED = 96

@@ -12,9 +12,10 @@ from pydantic import ValidationError
 
 from collegium.machine.api.app import MachineApi
 from collegium.machine.api.jobs import JobRunner
-from collegium.machine.api.store import ApiStore, Job, Scope
+from collegium.machine.api.store import ApiStore, Job, Scope, TokenRequest
 from collegium.machine.errors import ConflictError
 from collegium.system.api_settings import ApiSettings
+from collegium.web.errors import UnauthenticatedError
 from deploy.node import api as node
 from tests.support.operator_api import authorize, open_client
 from tests.support.waiting import until
@@ -99,6 +100,33 @@ def test_token_works_until_it_expires_or_is_revoked(
         )
     client.delete(f"/v1/tokens/{token['id']}")
     assert client.get("/metrics", headers=headers).status_code == 401
+
+
+def test_a_token_ends_with_the_token_that_created_it(client: TestClient, file: Path) -> None:
+    request = {"name": "guest", "scope": "policy"}
+    sibling, *chain = (client.post("/v1/tokens", json=request | {"days": 1}).json() for _ in range(2))
+    for _ in range(2):
+        headers = {"Authorization": f"Bearer {chain[-1]['secret']}"}
+        assert client.post("/v1/tokens", json=request | {"days": 2}, headers=headers).status_code == 403
+        chain.append(client.post("/v1/tokens", json=request, headers=headers).json())
+    assert len({each["expires_unix_s"] for each in chain}) == 1
+    client.delete(f"/v1/tokens/{chain[0]['id']}")
+    assert [each for each in (sibling, *chain) if ApiStore(file).authenticate(each["secret"])] == [sibling]
+
+
+def test_a_token_that_is_revoked_during_its_request_creates_none(file: Path) -> None:
+    store, request = ApiStore(file), TokenRequest(name="guest", scope=Scope.POLICY)
+    store.revoke_token((issuer := store.create_token(request)).id)
+    with pytest.raises(UnauthenticatedError):
+        store.create_token(request, issuer)
+    assert len(store.list_tokens()) == 1
+
+
+def test_invalid_tokens_are_audited_without_flooding_the_log(client: TestClient, file: Path) -> None:
+    for number in range(30):
+        client.get(f"/v1/jobs/{number}", headers={"Authorization": "Bearer wrong"})
+    events = [(each.action, each.outcome) for each in ApiStore(file).list_events()]
+    assert events == [("GET /v1/jobs/{job_id}", UnauthenticatedError.code)] * 10
 
 
 def test_audit_log_has_changes_and_refused_attempts(client: TestClient, file: Path) -> None:

@@ -1,14 +1,18 @@
-"""The API as a real process: TLS, its sandbox, and the uploads that a killed process left."""
+"""The API as a real process: TLS, silent clients, its sandbox, and the uploads that a killed process left."""
 
+import select
+import socket
 import ssl
 import subprocess
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import httpx
 
 from collegium.machine.api.store import Scope
 from collegium.system.api_settings import build_api_command
+from collegium.web.connections import MAX_HANDSHAKES
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import until
@@ -33,10 +37,11 @@ def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> No
     )
     (leftover := home / "api/tmp/upload").parent.mkdir(parents=True)
     leftover.touch()
+    tls = ssl.create_default_context(cafile=certificate)
     client = httpx.Client(
         base_url=f"https://localhost:{port}",
         headers=authorize(file, Scope.READ),
-        verify=ssl.create_default_context(cafile=certificate),
+        verify=tls,
         trust_env=False,
         timeout=60,
     )
@@ -51,7 +56,14 @@ def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> No
         try:
             until(responds, 120, "the API")
             assert not leftover.exists()
-            assert client.get("/v1/log").json() == {"lines": ["a line"]}
+            with ExitStack() as silent:
+                connect = partial(socket.create_connection, ("127.0.0.1", port), timeout=60)
+                before_handshake = [silent.enter_context(connect()) for _ in range(MAX_HANDSHAKES + 20)]
+                for _ in range(250):
+                    silent.enter_context(tls.wrap_socket(connect(), server_hostname="localhost"))
+                closed, _, _ = select.select(before_handshake, [], [], 0)
+                assert len(closed) >= 20
+                assert client.get("/v1/log").json() == {"lines": ["a line"]}
             (home / "state").rename(home / "old")
             (home / "state").symlink_to(tmp_path / "other")
             assert "Permission denied" in client.get("/v1/log").json()["detail"]

@@ -11,6 +11,7 @@ from typing import TypeVar
 import pytest
 
 from collegium.web.errors import TooManyRequestsError, UnavailableError
+from collegium.web.rate_limiter import RateLimiter
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase
 from orchestrator.events import feed as feed_module
@@ -18,7 +19,6 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, StreamEvent
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.rate_limiter import RateLimiter
 from tests.support.databases import Databases, open_test_database
 
 DEADLINE_S = 60.0

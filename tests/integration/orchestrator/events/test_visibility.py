@@ -16,7 +16,7 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.sessions import SessionService
-from orchestrator.web import connections
+from orchestrator.web import authorization
 from orchestrator.web.access.principal import Principal
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
@@ -115,7 +115,7 @@ def test_a_stream_ends_with_its_credential_and_delivers_nothing_later(
 def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Refused connections that stayed open used to push the accepted streams out of the connection limit."""
     monkeypatch.setitem(feed_module.MAX_PER_PRINCIPAL, "auditor", 3)
-    monkeypatch.setitem(connections.MAX_PER_PRINCIPAL, "auditor", 24)
+    monkeypatch.setitem(authorization.MAX_CONNECTIONS, "auditor", 24)
     token = rig.auditor.headers["Authorization"]
     statuses, streams = Counter[bytes](), []
     with serving(rig) as url, ExitStack() as stack:

@@ -11,12 +11,13 @@ from ipaddress import ip_network
 import httpx
 import pytest
 
+from collegium.web import connections
+from collegium.web.connections import Connections
+from collegium.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
 from orchestrator.identity.node_sign_in import NodeSignInService
-from orchestrator.web import connections
+from orchestrator.web import authorization
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import MAX_PER_ADDRESS
-from orchestrator.web.connections import Connections
-from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
 from tests.chain.world import wait_until
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -44,7 +45,7 @@ def port(rig: Rig) -> Iterator[int]:
         patch.setattr(connections, "_SWEEP_INTERVAL_S", 0.05)
         patch.setattr(connections, "MAX_PER_ADDRESS", MAX_PER_CLIENT)
         patch.setattr(
-            connections, "MAX_PER_PRINCIPAL", dict.fromkeys(connections.MAX_PER_PRINCIPAL, MAX_PER_CLIENT)
+            authorization, "MAX_CONNECTIONS", dict.fromkeys(authorization.MAX_CONNECTIONS, MAX_PER_CLIENT)
         )
         yield int(url.rpartition(":")[2])
 

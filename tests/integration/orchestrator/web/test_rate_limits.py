@@ -13,8 +13,11 @@ import pytest
 from fastapi.testclient import TestClient
 
 from collegium.web import body_limits
+from collegium.web.addresses import normalize_address
 from collegium.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES, BODY_LIMIT_BYTES
 from collegium.web.errors import TooManyRequestsError
+from collegium.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
+from collegium.web.rate_limiter import RateLimiter
 from orchestrator.app import create_app
 from orchestrator.artifacts import downloads
 from orchestrator.chain.projection.lookups import require_task
@@ -24,7 +27,6 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.access import api_limits as throttles
-from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.api_limits import Limits, Throttle
 from orchestrator.web.access.concurrency_limiter import (
     MAX_CREDENTIAL_LOOKUPS,
@@ -33,8 +35,6 @@ from orchestrator.web.access.concurrency_limiter import (
     ConcurrencyLimiter,
 )
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.rate_limiter import RateLimiter
-from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
 from orchestrator.web.timeouts import CHUNK_BYTES, TimeoutMiddleware
 from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS

@@ -9,11 +9,14 @@ authenticated one. Unauthenticated clients therefore cannot crowd out members.
 """
 
 import logging
-from asyncio import AbstractEventLoop, Task, Transport
+import resource
+from asyncio import AbstractEventLoop, BaseProtocol, Task, Transport
+from asyncio.sslproto import SSLProtocol
 from collections import OrderedDict
 from collections.abc import Iterable
 from http import HTTPStatus
 from ipaddress import IPv4Network, IPv6Network, ip_address
+from ssl import SSLContext
 from typing import Any
 
 from starlette.types import Scope
@@ -21,19 +24,18 @@ from uvicorn.config import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
-from collegium.web.headers import DEFAULT_HEADERS
-from collegium.web.problems import problem_response
-from contracts.api.identity import Role
-from orchestrator.web.access.addresses import normalize_address
-from orchestrator.web.access.principal import Principal
-from orchestrator.web.header_limits import (
+from collegium.web.addresses import normalize_address
+from collegium.web.header_limits import (
     HEADERS_LIMIT_BYTES,
     HEADERS_TOO_LARGE,
     MAX_HEADERS,
     URL_LIMIT_BYTES,
 )
-from orchestrator.web.queueing import CONNECTION
+from collegium.web.headers import DEFAULT_HEADERS
+from collegium.web.problems import problem_response
 
+CONNECTION = "collegium_connection"
+"""Key of the `Connection` in a request's state. Absent under other ASGI servers."""
 HEADER_TIMEOUT_S = 10.0
 """Time to send a request's headers, and also the time to start the first request."""
 IDLE_S = 15
@@ -41,7 +43,9 @@ IDLE_S = 15
 MAX_PIPELINED = 16
 MAX_CONNECTIONS = 8192
 MAX_PER_ADDRESS = 128
-MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 2048, "coordinator": 2048, "operator": 256, "auditor": 256}
+MAX_HANDSHAKES = 128
+_RESERVED_FILE_DESCRIPTORS = 256
+"""Kept free for the database, other files and handshakes."""
 _HEAD_LIMIT_BYTES = HEADERS_LIMIT_BYTES + URL_LIMIT_BYTES
 _SWEEP_INTERVAL_S = 1.0
 _BEHIND_A_PROXY = "behind a proxy"
@@ -55,10 +59,14 @@ class Connections:
     Args:
         limit: Maximum number of connections.
         trusted_proxies: Proxies that enforce their own limit per client address.
+        tls: The TLS settings. If uvicorn had them, a connection would count only after its handshake.
     """
 
     def __init__(
-        self, limit: int = MAX_CONNECTIONS, trusted_proxies: Iterable[IPv4Network | IPv6Network] = ()
+        self,
+        limit: int = MAX_CONNECTIONS,
+        trusted_proxies: Iterable[IPv4Network | IPv6Network] = (),
+        tls: SSLContext | None = None,
     ) -> None:
         self._limit = limit
         self._proxies = tuple(trusted_proxies)
@@ -66,6 +74,8 @@ class Connections:
         """Connections that have not presented a valid token, oldest first."""
         self._owned: dict[str, OrderedDict[Connection, None]] = {}
         """All counted connections, by address or account, oldest first."""
+        self._tls = tls
+        self._handshakes: dict[Connection, Transport] = {}
         self._count = 0
         self._open: set[Connection] = set()
         self._is_watched = False
@@ -76,7 +86,7 @@ class Connections:
         server_state: ServerState,
         app_state: dict[str, Any],
         _loop: AbstractEventLoop | None = None,
-    ) -> "Connection":
+    ) -> BaseProtocol:
         """Create the protocol object for a new connection. Passed to uvicorn as its HTTP protocol class.
 
         Args:
@@ -85,10 +95,18 @@ class Connections:
             app_state: The application's lifespan state.
             _loop: The event loop.
         """
-        return Connection(self, config, server_state, app_state, _loop)
+        connection = Connection(self, config, server_state, app_state, _loop)
+        return connection if self._tls is None else _TlsProtocol(connection, self._tls)
+
+    def begin_handshake(self, connection: "Connection", transport: Transport) -> None:
+        """Register an unfinished TLS handshake, aborting the oldest one if there are too many."""
+        if len(self._handshakes) >= MAX_HANDSHAKES:
+            self._handshakes.pop(next(iter(self._handshakes))).abort()
+        self._handshakes[connection] = transport
 
     def enter(self, connection: "Connection", address: str) -> None:
         """Register a new HTTP connection from an IP address, evicting an older one if a limit is reached."""
+        self._handshakes.pop(connection, None)
         self._open.add(connection)
         if not self._is_watched:
             self._is_watched = True
@@ -115,21 +133,22 @@ class Connections:
             self._give(connection, _BEHIND_A_PROXY)
             self._anonymous[connection] = None
 
-    def assign_to_account(self, connection: "Connection", principal: Principal) -> None:
+    def assign_to_account(self, connection: "Connection", account: str, limit: int) -> None:
         """Count a connection against the account that has just authenticated on it.
 
         If the account is at its connection limit, its oldest connection is aborted.
         """
-        if connection.owner is None or connection.owner == principal.account:
+        if connection.owner is None or connection.owner == account:
             return
         self._take(connection)
-        owned = self._owned.get(principal.account, ())
-        if len(owned) >= MAX_PER_PRINCIPAL[principal.role]:
+        owned = self._owned.get(account, ())
+        if len(owned) >= limit:
             self._end(next(iter(owned)))
-        self._give(connection, principal.account)
+        self._give(connection, account)
 
     def leave(self, connection: "Connection") -> None:
         """Unregister a closed connection."""
+        self._handshakes.pop(connection, None)
         self._open.discard(connection)
         self._take(connection)
 
@@ -175,14 +194,32 @@ class Connections:
         return any(parsed in network for network in self._proxies)
 
 
-def assign_to_account(scope: Scope, principal: Principal) -> None:
+def prepare_server(
+    trusted_proxies: Iterable[IPv4Network | IPv6Network] = (), tls: SSLContext | None = None
+) -> dict[str, Any]:
+    """Raise this process's limit on open files, and return the options of uvicorn that limit connections."""
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+    limit = MAX_CONNECTIONS
+    if max_files != resource.RLIM_INFINITY:
+        limit = min(limit, max_files - _RESERVED_FILE_DESCRIPTORS)
+    return {
+        "http": Connections(limit, trusted_proxies, tls).protocol,
+        "ws": "none",
+        "timeout_keep_alive": IDLE_S,
+        "server_header": False,
+        "access_log": False,
+    }
+
+
+def assign_to_account(scope: Scope, account: str, limit: int) -> None:
     """Count a request's connection against its authenticated caller's connection limit.
 
     Does nothing unless the server uses this module's `Connection` protocol.
     """
     connection = scope.get("state", {}).get(CONNECTION)
     if connection is not None:
-        connection.registry.assign_to_account(connection, principal)
+        connection.registry.assign_to_account(connection, account, limit)
 
 
 class Connection(HttpToolsProtocol):
@@ -295,3 +332,26 @@ class Connection(HttpToolsProtocol):
         self.transport.write(b"\r\n".join((*lines, b"", bytes(response.body))))
         self.transport.close()
         self._due_s = self.loop.time() + IDLE_S
+
+
+class _TlsProtocol(SSLProtocol):
+    """asyncio's TLS layer, which also reports to the registry before the handshake has finished."""
+
+    def __init__(self, connection: Connection, context: SSLContext) -> None:
+        super().__init__(
+            connection.loop,
+            connection,
+            context,
+            waiter=None,  # type: ignore[arg-type]
+            server_side=True,
+            ssl_handshake_timeout=HEADER_TIMEOUT_S,
+        )
+        self._connection = connection
+
+    def connection_made(self, transport: Transport) -> None:  # type: ignore[override]
+        self._connection.registry.begin_handshake(self._connection, transport)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._connection.registry.leave(self._connection)
+        super().connection_lost(exc)
