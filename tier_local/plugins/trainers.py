@@ -16,8 +16,9 @@ from typing import IO, Any
 
 import numpy as np
 
-from collegium.system.processes import MARK_VARIABLE, ProcessTree, kill_group
-from collegium.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
+from collegium.system.environment import inherit_environment
+from collegium.system.processes import ProcessTree, kill_group
+from collegium.system.sandbox import Sandbox
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
 from contracts.sanitize import sanitize_excerpt
@@ -31,11 +32,6 @@ from tier_local.training.task_model import ModelLoader
 
 _POLL_SECONDS = 0.1
 _SHOWN_OUTPUT_BYTES = 3000
-_INHERITED = (
-    *("PATH", "LD_LIBRARY_PATH", "CUDA_", "NVIDIA_", "PYTORCH_", "GLIBC_TUNABLES"),
-    *(MARK_VARIABLE, NO_SANDBOX_VARIABLE),
-)
-"""Prefixes of the variables that a trainer inherits. Others may hold the site's credentials."""
 
 
 def run_trainer(
@@ -224,7 +220,7 @@ def _build_environment(context: TrainingContext) -> dict[str, str]:
     # Lightning and the Transformers Trainer would spread over all GPUs that they see.
     visible, index = os.environ.get("CUDA_VISIBLE_DEVICES"), context.device.index or 0
     gpu = visible.split(",")[index] if visible else str(index)
-    return {name: value for name, value in os.environ.items() if name.startswith(_INHERITED)} | {
+    return inherit_environment() | {
         **dict.fromkeys(("HOME", "TMPDIR"), str(context.folder.resolve())),
         "CUDA_VISIBLE_DEVICES": gpu if context.device.type == "cuda" else "",
         "OMP_NUM_THREADS": str(context.threads),

@@ -4,8 +4,9 @@ import os
 from pathlib import Path
 
 import tier_local
+from collegium.http.ca_bundle import CA_VARIABLE
+from collegium.system.environment import inherit_environment
 from tier_local.site.settings import SITE_FILES_VARIABLE
-from tier_local.site.workers.agent import LAUNCH_CREDENTIALS
 from tier_local.transfers import CHUNK_BYTES
 
 _COMMON_ENVIRONMENT = {
@@ -41,17 +42,17 @@ SITE_ENVIRONMENT = {
 }
 """glibc malloc settings for training processes ("Memory Allocation Tunables" in the glibc manual)."""
 
-_NOT_INHERITED = ("NVFL_WORKSPACE", *LAUNCH_CREDENTIALS)
+_INHERITED = ("PYTHON*", "*_proxy", "*_PROXY", CA_VARIABLE)
 
 
 def build_federation_environment(threads: int, site_files: Path) -> dict[str, str]:
-    """Return this process's environment with the settings that all NVFlare processes need.
+    """Return the inherited variables, and the settings that all NVFlare processes need.
 
     Args:
         threads: Value for `OMP_NUM_THREADS`.
         site_files: The folder with the sites' configuration files.
     """
-    environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
+    environment = inherit_environment(*_INHERITED)
     own_packages = str(Path(tier_local.__file__).parent.parent)
     return environment | {
         **_COMMON_ENVIRONMENT,

@@ -202,7 +202,7 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
 
 
 def build_environment(kit: Kit) -> dict[str, str]:
-    """Return this process's environment plus the settings for a startup kit's NVFlare processes.
+    """Return the environment of a startup kit's NVFlare processes.
 
     These cover threads, memory allocation and timeouts, and keep Hugging Face libraries offline.
 

@@ -5,7 +5,6 @@ from the hospital's settings. The first line of its input comes from the site, a
 the input closes or a worker exits, it kills all workers.
 """
 
-import os
 import resource
 import select
 import subprocess
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from pydantic import BaseModel
 
+from collegium.system.environment import inherit_environment
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import Sandbox
 from tier_local.devices import DeviceSetting, may_use_gpu, requires_gpu
@@ -23,8 +23,6 @@ from tier_local.site.workers.settings import WorkerSettings
 
 MAX_TICKET_BYTES = 4096
 """Size limit of the ticket: the line that tells workers the site's port and their credential."""
-LAUNCH_CREDENTIALS = ("SLURM_JWT", "SSHPASS")
-"""Variables that no sandbox may inherit: with them, a process could run commands outside it over TCP."""
 _POLL_SECONDS = 0.5
 
 
@@ -58,7 +56,6 @@ def _main(plan: WorkerPlan) -> int:
         tempfile.TemporaryDirectory(prefix="collegium-workers-") as scratch,
         ProcessTree(scratch_folder=Path(scratch)) as tree,
     ):
-        inherited = {name: value for name, value in os.environ.items() if name not in LAUNCH_CREDENTIALS}
         own = {
             "TMPDIR": scratch,
             "HOME": scratch,
@@ -68,7 +65,7 @@ def _main(plan: WorkerPlan) -> int:
         # One sandbox for all, because NCCL's ranks open each other's sockets and memory.
         ranks = tree.start(
             plan.build_sandbox(Path(scratch)).command(plan.build_command("rank")),
-            env=inherited | plan.settings.environment | own,
+            env=inherit_environment("PYTHON*") | plan.settings.environment | own,
             stdin=subprocess.PIPE,
         )
         assert ranks.stdin is not None

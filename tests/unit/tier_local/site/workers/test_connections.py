@@ -81,6 +81,9 @@ def test_supervisor_runs_only_its_own_command_and_only_for_its_site(
     assert [file.name for file in tmp_path.iterdir()] == ["fixed"] * has_token
 
 
-def test_site_does_not_inherit_the_slurm_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SLURM_JWT", "token")
-    assert "SLURM_JWT" not in build_federation_environment(1, tmp_path)
+def test_site_inherits_only_listed_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    listed = {"CUDA_VISIBLE_DEVICES", "https_proxy"}
+    for name in (*listed, "SLURM_JWT", "COLLEGIUM_SOURCE_URL", "NVIDIA_API_KEY", "PATHOLOGY_PASSWORD"):
+        monkeypatch.setenv(name, "planted")
+    environment = build_federation_environment(1, tmp_path)
+    assert {name for name, value in environment.items() if value == "planted"} == listed
