@@ -109,7 +109,7 @@ def flock(
     spec: SpecOption,
     network: NetworkOption,
     initial_adapter: Annotated[Path, typer.Option(help="The adapter for calls without parameters.")],
-    out: Annotated[Path, typer.Option(help="Folder for the round counter and the latest result.")],
+    out: Annotated[Path, typer.Option(help="Folder for the token, the round counter and the latest result.")],
     score: Annotated[FlockScore, typer.Option(help="What `evaluate` returns as accuracy.")],
     port: Annotated[int, typer.Option(min=1, max=65535, help="The port on 127.0.0.1.")] = 5000,
     timeout_s: Annotated[float, typer.Option(min=1, help="Time limit of a call.")] = DEFAULT_JOB_SECONDS,

@@ -1,10 +1,11 @@
 """`POST /call`, the only route of FLock's model protocol.
 
-The protocol has no authentication, so the server listens only on loopback, and refuses web pages.
+The protocol has no authentication, so the base URL contains a secret. The server listens only on loopback.
 """
 
 import base64
 import socket
+from hmac import compare_digest
 from http import HTTPStatus
 from typing import Annotated, Literal
 
@@ -16,13 +17,15 @@ from pydantic import BaseModel, Field, ValidationError
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import print_status
-from collegium.system.files import try_lock
+from collegium.system.files import try_lock, write_private
+from collegium.web.tokens import generate_secret, hash_secret
 from contracts.sanitize import describe_validation_error
 from tier_local.errors import InnerRoundError, InvalidInputError, explain_os_error
 from tier_local.flock.parameters import compute_max_bytes
 from tier_local.flock.participant import Participant
 
 MAX_AGGREGATED = 32
+TOKEN_FILE = "call.token"
 _BODY_TIMEOUT_S = 300
 _ERRORS = {
     ExitCode.BAD_INPUT: (HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_input"),
@@ -40,18 +43,17 @@ class _Call(BaseModel):
     parameters_list: Annotated[list[str | None], Field(max_length=MAX_AGGREGATED)] | None = None
 
 
-def create_app(participant: Participant) -> FastAPI:
-    """Return the application, which runs one call at a time."""
+def create_app(participant: Participant, secret: str) -> FastAPI:
+    """Return the application, which serves `/SECRET/call` and runs one call at a time."""
     app, lock = FastAPI(openapi_url=None), anyio.Lock()
     max_bytes = MAX_AGGREGATED * compute_max_bytes(participant.manifest) * 4 // 3
 
     @app.post("/call")
+    @app.post("/{token}/call")
     async def call(request: Request) -> JSONResponse:
-        # Browsers send this header with every POST.
-        if "origin" in request.headers:
-            return _respond_with_error(
-                HTTPStatus.FORBIDDEN, "not_allowed", "web pages may not call this server"
-            )
+        if not compare_digest(hash_secret(request.path_params.get("token", "")), hash_secret(secret)):
+            detail = f"call /TOKEN/call, with the token from {TOKEN_FILE} in the server's folder"
+            return _respond_with_error(HTTPStatus.FORBIDDEN, "not_allowed", detail)
         try:
             async with lock:
                 body = await _read_body(request, max_bytes)
@@ -68,15 +70,23 @@ def serve_calls(participant: Participant, port: int) -> None:
     """Serve the protocol on 127.0.0.1 until a signal arrives.
 
     Raises:
-        InvalidInputError: Another process uses the port, or the participant's folder.
+        InvalidInputError: Another process uses the port or the participant's folder, or the token is empty.
     """
     with (participant.folder / "lock").open("w") as lock:
         if not try_lock(lock):
             raise InvalidInputError(f"another process is using {participant.folder}")
         with explain_os_error(f"cannot listen on port {port}"):
             listener = socket.create_server(("127.0.0.1", port))
-        print_status(f"serving POST http://127.0.0.1:{port}/call")
-        uvicorn.Server(uvicorn.Config(create_app(participant), timeout_graceful_shutdown=1)).run([listener])
+        if not (token_file := participant.folder / TOKEN_FILE).exists():
+            write_private(token_file, generate_secret())
+        if not (secret := token_file.read_text().strip()):
+            raise InvalidInputError(f"{token_file} is empty: delete it to get a new token")
+        print_status(f"serving POST http://127.0.0.1:{port}/TOKEN/call, with the token in {token_file}")
+        # The access log would show the token.
+        config = uvicorn.Config(
+            create_app(participant, secret), access_log=False, timeout_graceful_shutdown=1
+        )
+        uvicorn.Server(config).run([listener])
 
 
 async def _read_body(request: Request, max_bytes: int) -> bytearray:

@@ -24,7 +24,7 @@ from tests.support.plugins import make_wheel
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.flock.participant import Participant
-from tier_local.flock.server import create_app
+from tier_local.flock.server import TOKEN_FILE, create_app
 
 pytestmark = pytest.mark.slow
 
@@ -53,10 +53,10 @@ def decode(parameters: str) -> dict[str, torch.Tensor]:
     return torch.load(io.BytesIO(base64.b64decode(parameters)), weights_only=True)
 
 
-def call(port: int, method: str, **fields: object) -> Any:
+def call(url: str, method: str, **fields: object) -> Any:
     # Without a content type, which the SDK does not need.
     body = json.dumps({"method": method, **fields})
-    response = httpx.post(f"http://127.0.0.1:{port}/call", content=body, timeout=600, trust_env=False)
+    response = httpx.post(f"{url}/call", content=body, timeout=600, trust_env=False)
     ((name, value),) = response.raise_for_status().json().items()
     assert name == ("accuracy" if method == "evaluate" else "parameters")
     return value
@@ -74,11 +74,16 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
     )
     network.permit(destinations=["flock"])
     (dataset := tmp_path / "dataset.json").write_text(json.dumps(rows))
-    ports = sdk, ours = reserve_port(), reserve_port()
+    ports = reserve_port(), reserve_port()
     options = ["--spec", network.spec_file, "--network", network.file, "--initial-adapter", network.initial]
     with ProcessTree() as tree:
         tree.start(
-            [network.plugin.environment.python, network.plugin.code_folder / "own_code.py", dataset, str(sdk)]
+            [
+                network.plugin.environment.python,
+                network.plugin.code_folder / "own_code.py",
+                dataset,
+                str(ports[0]),
+            ]
         )
         tree.start(
             [
@@ -89,13 +94,16 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
                 "--out",
                 tmp_path / "flock",
                 "--score=negative-loss",
-                f"--port={ours}",
+                f"--port={ports[1]}",
             ]
         )
         until(lambda: all(is_port_in_use(("127.0.0.1", port)) for port in ports), 300)
+        until((token := tmp_path / "flock" / TOKEN_FILE).exists, 60)
+        assert token.stat().st_mode & 0o077 == 0
+        sdk, ours = f"http://127.0.0.1:{ports[0]}", f"http://127.0.0.1:{ports[1]}/{token.read_text().strip()}"
         theirs = call(sdk, "train")
         continued = call(ours, "train", parameters=theirs)
-        means = [call(port, "aggregate", parameters_list=[theirs, continued]) for port in ports]
+        means = [call(url, "aggregate", parameters_list=[theirs, continued]) for url in (sdk, ours)]
         torch.testing.assert_close(*map(decode, means))
         assert call(sdk, "evaluate", parameters=means[1]) > 0.95
         before, after = (call(ours, "evaluate", parameters=each) for each in (theirs, continued))
@@ -109,11 +117,10 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
 
 
 def connect(network: SimulatedNetwork) -> TestClient:
-    return TestClient(
-        create_app(
-            Participant(network.spec_file, network.file, network.initial, network.folder / "flock", 1, 600)
-        )
+    participant = Participant(
+        network.spec_file, network.file, network.initial, network.folder / "flock", 1, 600
     )
+    return TestClient(create_app(participant, "secret"), base_url="http://localhost/secret")
 
 
 def test_training_needs_consent_and_happens_once_across_restarts(tmp_path: Path) -> None:
@@ -154,7 +161,5 @@ def test_hostile_input_is_refused(tmp_path: Path) -> None:
         "x" * (4 << 20),
     ):
         assert client.post("/call", json=body).json()["code"] == "invalid_input"
-    assert (
-        client.post("/call", json={"method": "train"}, headers={"Origin": "null"}).json()["code"]
-        == "not_allowed"
-    )
+    for url in ("http://localhost/call", "http://localhost/wröng/call"):
+        assert client.post(url, json={"method": "train"}).json()["code"] == "not_allowed"
