@@ -11,6 +11,7 @@ Errors name the file, the line and the problem. They never quote a record, becau
 import codecs
 import json
 import re
+import unicodedata
 from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -19,6 +20,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
+from uuid import UUID
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
@@ -293,7 +295,13 @@ def sample_evenly(items: Sequence[_Parsed], limit: int | None) -> Sequence[_Pars
 
 def normalize_patient_id(identifier: str) -> str:
     """Return a patient's identifier without the parts that depend on how it was exported."""
-    identifier = re.sub(r"^(.*/)?Patient/|^urn:uuid:|/_history/[^/]*$", "", identifier.strip())
+    identifier = unicodedata.normalize("NFKC", identifier).casefold().strip()
+    identifier = re.sub(r"^(.*/)?patient/|/_history/[^/]*$", "", identifier).strip()
+    identifier = identifier.removeprefix("urn:uuid:").strip()
+    if re.fullmatch(r"\{?[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}\}?", identifier):
+        identifier = UUID(identifier).hex
+    # Only the groups of an NHS number: elsewhere, 1-23 and 12-3 can be two people.
+    identifier = re.sub(r"^([0-9]{3})[ \u2010-]([0-9]{3})[ \u2010-]?([0-9]{4})$", r"\1\2\3", identifier)
     # Excel drops a number's leading zeros, and pandas appends ".0".
     number = re.fullmatch(r"([0-9]+)(\.0)?", identifier)
     return (number[1].lstrip("0") or "0") if number else identifier

@@ -34,6 +34,8 @@ KEY_FILE = "records.key"
 _KEY_BYTES = 32
 _HASH_BYTES = 16
 _LOCK_TIMEOUT_S = 60.0
+_PATIENT_HASH_VERSION = 1
+"""Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
@@ -86,8 +88,14 @@ class ConsentLedger:
         """Return the records whose patients have not withdrawn consent, in their original order.
 
         Raises:
-            PolicyRefusalError: Patients were withdrawn, and a record does not say whose it is.
+            PolicyRefusalError: Patients were withdrawn, but their records cannot be recognized.
         """
+        (version,) = self._database.execute("PRAGMA user_version").fetchone()
+        if self.has_withdrawn_patients() and version != _PATIENT_HASH_VERSION:
+            raise PolicyRefusalError(
+                Rule.CONSENT,
+                "patients' hashes have changed: register the records again, and repeat all opt-outs",
+            )
         if self.has_withdrawn_patients() and any(record.patient is None for record in records):
             raise PolicyRefusalError(
                 Rule.CONSENT, "patients were withdrawn, but records name no patient: register them again"
@@ -145,6 +153,8 @@ class ConsentLedger:
         """Exclude all present and future records of these patients, given by their keyed hashes."""
         rows = [(each, now_unix_s) for each in patients]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
+        if rows:
+            self._database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
 
     def has_withdrawn_patients(self) -> bool:
         """Return whether any patient was withdrawn as a whole."""
