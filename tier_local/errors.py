@@ -134,7 +134,7 @@ def summarize_error(error: BaseException) -> str:
     return next(iter(str(error).strip().splitlines()), type(error).__name__)
 
 
-def redact_error(what: str, error: Exception) -> JobFailedError:
+def redact_error(what: str, error: BaseException) -> JobFailedError:
     """Wrap a third-party exception, keeping only its type and location: its message may quote a record.
 
     Args:

@@ -85,7 +85,7 @@ _PUBLIC_MESSAGES = {
     Rule.GRADIENTS: "the policy does not permit gradient averaging, or not with batches this small",
     Rule.PRIVACY: "the task lacks the differential privacy that it states or that the policy requires, or "
     "the records name no patients",
-    Rule.PRIVACY_BUDGET: "the privacy budget of the task or data set is spent, or unknown after a restore",
+    Rule.PRIVACY_BUDGET: "the privacy budget of the task or hospital is spent, or unknown after a restore",
     Rule.SECURE_AGGREGATION: "the task, the hospitals or their keys do not meet the policy's conditions for "
     "secure aggregation",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",

@@ -36,7 +36,7 @@ from collegium.web.problems import problem_response
 
 CONNECTION = "collegium_connection"
 """Key of the `Connection` in a request's state. Absent under other ASGI servers."""
-HEADER_TIMEOUT_S = 10.0
+HEADER_TIMEOUT_S = 10
 """Time to send a request's headers, and also the time to start the first request."""
 IDLE_S = 15
 """Keep-alive timeout, and the time for a client to read the end of a response."""

@@ -61,7 +61,7 @@ class Privacy(_StatusModel):
 
 
 class PrivacyBudget(Privacy):
-    """Privacy budget spent by all tasks on a hospital's most used data set, and its limit."""
+    """Privacy budget spent by all tasks at a hospital, and its limit."""
 
     max_epsilon: Epsilon
 

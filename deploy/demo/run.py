@@ -213,7 +213,7 @@ class DemoRun:
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:
             policy["min_group_records"] = 1
         if (privacy := task.spec.privacy) is not None:
-            limits = {"max_epsilon_per_task": privacy.epsilon, "max_epsilon_per_dataset": 2 * privacy.epsilon}
+            limits = {"max_epsilon_per_task": privacy.epsilon, "max_total_epsilon": 2 * privacy.epsilon}
             policy["privacy"] = {"unit": privacy.unit, "delta": privacy.delta, **limits}
         found = find_hospitals(layout.data)
         folders = {name: found[name] for name in self.profile.networks}

@@ -35,7 +35,7 @@ PRIVACY_LIMITS = {
     "unit": "record",
     "delta": 1e-5,
     "max_epsilon_per_task": 8.0,
-    "max_epsilon_per_dataset": 12.0,
+    "max_total_epsilon": 12.0,
 }
 PRIVACY = {
     "unit": "record",

@@ -342,7 +342,7 @@ def list_egress(hospital: HospitalDep, paging: PagingDep) -> ListPage[EgressRow]
 
 @read.get("/v1/privacy")
 def get_privacy_budget(hospital: HospitalDep) -> BudgetReport:
-    """Get the ε that each task and each data set has spent, with its unit and its limit."""
+    """Get the ε spent by each task and in total, with its unit and its limit."""
     return hospital.read_privacy_budget()
 
 

@@ -353,7 +353,7 @@ class Hospital:
         plugins.remove_plugin(digest, self.settings.model_cache)
 
     def read_privacy_budget(self) -> privacy_budget.BudgetReport:
-        """Return the ε spent by each task and on each data set, after verifying the egress log."""
+        """Return the ε spent by each task and in total, after verifying the egress log."""
         state = self.settings.state_folder
         with lock_egress_log(state) as log:
             is_restored = (state / privacy_budget.RESTORED_FILE).exists()

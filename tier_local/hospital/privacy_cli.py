@@ -74,7 +74,7 @@ def audit(
 
 @app.result_command("budget")
 def budget(hospital: HospitalDep) -> CommandResult:
-    """Show the ε that each task and each data set has spent."""
+    """Show the ε spent by each task and in total."""
     report = hospital.read_privacy_budget()
     return CommandResult(report.model_dump(), "\n".join(_describe_budget(report)))
 
@@ -140,8 +140,8 @@ def _describe_budget(report: "BudgetReport") -> Iterator[str]:
             f"task {task.digest}: ε {task.epsilon:.2f} of {task.max_epsilon:g} per {task.unit} "
             f"(δ {task.delta:g}); {task.steps_left} steps and {task.votes_left} votes left"
         )
-    for each in report.datasets:
-        limit = "" if each.max_epsilon is None else f" of {each.max_epsilon:g}"
-        yield f"data set {each.name}: ε {each.epsilon:.2f}{limit} per {each.unit} (δ {each.delta:g})"
+    if total := report.total:
+        limit = "" if total.max_epsilon is None else f" of {total.max_epsilon:g}"
+        yield f"all tasks: ε {total.epsilon:.2f}{limit} per {total.unit} (δ {total.delta:g})"
     if report.unprotected_releases:
         yield f"No ε covers the {report.unprotected_releases} results that other tasks sent without noise."

@@ -21,7 +21,7 @@ from contracts.task.defaults import Settings
 from tier_local.data.layout import Layout
 from tier_local.data.records import InvalidRecordError, Message, Record
 from tier_local.data.row_files import RowFile
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, redact_error
 from tier_local.training.task_model import ExampleT, ModelLoader, ProgressCallback
 
 
@@ -69,7 +69,7 @@ class RecordEncoder(ABC, Generic[ExampleT]):
         Args:
             records: Records of the task.
             check_cancelled: Called before each record; may raise to abort.
-            on_unusable: If given, unusable records are skipped, and this is called with each reason.
+            on_unusable: If given, a record that causes any error is skipped, and this gets the reason.
 
         Raises:
             InvalidInputError: Only without `on_unusable`: a record is unusable, or all are too long.
@@ -83,6 +83,12 @@ class RecordEncoder(ABC, Generic[ExampleT]):
                 if on_unusable is None:
                     raise InvalidInputError(str(error)) from None
                 on_unusable(str(error))
+                continue
+            except BaseException as error:  # A Rust tokenizer's panic is no `Exception`.
+                if on_unusable is None or isinstance(error, KeyboardInterrupt | SystemExit):
+                    raise
+                # A task's author chooses the template and the tokenizer, which could fail on a chosen text.
+                on_unusable(str(redact_error("encoding", error)))
                 continue
             if encoded is None:
                 too_long += 1

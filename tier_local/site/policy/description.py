@@ -64,7 +64,7 @@ def _describe_privacy(policy: Policy) -> Iterator[str]:
     else:
         yield (
             f"differential privacy: required per {limits.unit}, with ε ≤ {limits.max_epsilon_per_task:g} "
-            f"per task and {limits.max_epsilon_per_dataset:g} per data set, and δ ≤ {limits.delta:g}"
+            f"per task and {limits.max_total_epsilon:g} in total, and δ ≤ {limits.delta:g}"
         )
     if (masking := policy.secure_aggregation) is None:
         yield "secure aggregation: not set up"

@@ -118,7 +118,7 @@ class PrivacyEvent(_Entry):
     """Whether it stands for work whose own rows may have been lost with the machine."""
     task_total: Privacy
     dataset_total: Privacy
-    """Both totals include this charge."""
+    """Of all data sets together. Both totals include this charge."""
 
 
 class UnmaskingEvent(_Entry):

@@ -54,9 +54,8 @@ def summarize_egress(rows: Sequence[EgressRow], policy: Policy) -> EgressSummary
         for digest, by_kind in sent.items()
         if digest in kept
     )
-    if policy.privacy is not None and report.datasets:
-        highest = max(report.datasets, key=lambda each: each.epsilon)
-        budget = PrivacyBudget(**highest.model_dump(exclude={"name"}))
+    if policy.privacy is not None and report.total is not None:
+        budget = PrivacyBudget(**dict(report.total))
     return EgressSummary(tasks=tasks, budget=budget)
 
 

@@ -1,4 +1,6 @@
-"""A hospital's privacy budget per task and per data set, kept as rows of its egress log.
+"""A hospital's privacy budget per task and in total, kept as rows of its egress log.
+
+The total spans all data sets, because a site cannot tell that two identifiers belong to different people.
 
 A charge is on disk before the work starts, and pays for one release, whose row names it. Work that is killed
 has released nothing, so the next attempt takes over its charge and draws fresh noise. Only the label counts
@@ -44,10 +46,9 @@ class TaskBudget(Privacy):
     votes_left: int
 
 
-class DatasetBudget(Privacy):
-    """The ε that all private tasks on a data set have spent, and the policy's limit if it has one."""
+class HospitalBudget(Privacy):
+    """The ε that all private tasks have spent, and the policy's limit if it has one."""
 
-    name: str
     max_epsilon: float | None
 
 
@@ -59,7 +60,7 @@ class BudgetReport(BaseModel):
     """
 
     tasks: list[TaskBudget]
-    datasets: list[DatasetBudget]
+    total: HospitalBudget | None
     unprotected_releases: int
     needs_recovery: bool
 
@@ -85,19 +86,19 @@ class TaskAccount:
         Training also needs room for the rest of the task, which is worth little if it stops halfway.
         """
         usage = self._add(self.released, use, count)
-        self._check_dataset(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
+        self._check_total(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
 
     def charge(self, use: JobKind, count: int, now_unix_s: int) -> int:
         """Return the number of an unused charge for this work, and append one if there is none.
 
         Raises:
-            PolicyRefusalError: The budget of the task or the data set does not suffice.
+            PolicyRefusalError: The budget of the task or the hospital does not suffice.
         """
         used = _list_used_charges(self.log.rows)
         for number, event in self._charges.items():
             if number not in used and (event.use, event.count, event.dataset) == (use, count, self._dataset):
                 return number
-        self._check_dataset(self._add(_sum_usage(self._charges.values()), use, count))
+        self._check_total(self._add(_sum_usage(self._charges.values()), use, count))
         return self._append(use, count, now_unix_s)
 
     def find_charge(self, result_id: str) -> int | None:
@@ -109,7 +110,7 @@ class TaskAccount:
         return next((each.charge for each in sent if each.result_id == result_id), None)
 
     def exhaust(self, now_unix_s: int) -> None:
-        """Charge the rest of the task's budget, even beyond the data set's, and leave no charge unused."""
+        """Charge the rest of the task's budget, even beyond the hospital's, and leave no charge unused."""
         spent, limits = _sum_usage(self._charges.values()), Usage.from_limits(self.settings)
         for use in _USES:
             self._append(use, getattr(limits, use) - getattr(spent, use), now_unix_s, is_assumed=True)
@@ -131,18 +132,18 @@ class TaskAccount:
             )
         return usage._replace(**{use: total})
 
-    def _check_dataset(self, usage: Usage) -> None:
+    def _check_total(self, usage: Usage) -> None:
         if (limits := self.policy.privacy) is None:
             return
-        if (epsilon := self._compute_dataset_total(usage).epsilon) > limits.max_epsilon_per_dataset:
+        if (epsilon := self._compute_total(usage).epsilon) > limits.max_total_epsilon:
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
-                f"the data set {self._dataset} would reach ε = {epsilon:.2f}, "
-                f"but privacy.max_epsilon_per_dataset is {limits.max_epsilon_per_dataset:g}",
+                f"all tasks together would reach ε = {epsilon:.2f}, "
+                f"but privacy.max_total_epsilon is {limits.max_total_epsilon:g}",
             )
 
-    def _compute_dataset_total(self, usage: Usage) -> Privacy:
-        events = [each for each in _list_charges(self.log.rows).values() if each.dataset == self._dataset]
+    def _compute_total(self, usage: Usage) -> Privacy:
+        events = select_events(self.log.rows, PrivacyEvent)
         settings = {each.task_digest: each.settings for each in events} | {self.task_digest: self.settings}
         usages = {task: _sum_usage(each for each in events if each.task_digest == task) for task in settings}
         usages[self.task_digest] = usage
@@ -168,7 +169,7 @@ class TaskAccount:
             task_total=Privacy(
                 epsilon=compute_epsilon(settings, usage), delta=settings.delta, unit=settings.unit
             ),
-            dataset_total=self._compute_dataset_total(usage),
+            dataset_total=self._compute_total(usage),
         )
         self.log.append(event)
         return len(_list_charges(self.log.rows))
@@ -189,14 +190,11 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
                 votes_left=latest.settings.max_votes - usage.evaluate,
             )
         )
-    limit = policy.privacy.max_epsilon_per_dataset if policy.privacy else None
+    limit = policy.privacy.max_total_epsilon if policy.privacy else None
     sent = select_events(rows, EgressEvent)
     return BudgetReport(
         tasks=tasks,
-        datasets=[
-            DatasetBudget(**dict(total), name=name, max_epsilon=limit)
-            for name, total in {each.dataset: each.dataset_total for each in events}.items()
-        ],
+        total=HospitalBudget(**dict(events[-1].dataset_total), max_epsilon=limit) if events else None,
         unprotected_releases=sum(not each.charge and each.payloads[0].kind in _RESULT_KINDS for each in sent),
         needs_recovery=needs_recovery,
     )

@@ -144,8 +144,8 @@ class PrivacyLimits(_PolicyModel):
     """`record` also permits tasks that protect whole patients."""
     delta: TargetDelta
     max_epsilon_per_task: Annotated[float, Field(gt=0, le=1000)]
-    max_epsilon_per_dataset: Annotated[float, Field(gt=0, le=1000)]
-    """The budget of all tasks on one data set together. It never renews."""
+    max_total_epsilon: Annotated[float, Field(gt=0, le=1000)]
+    """The budget of all tasks together, whatever their data sets. It never renews."""
 
 
 class SecureAggregation(_PolicyModel):

@@ -15,7 +15,9 @@ from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
+from tier_local.data.records import Record
 from tier_local.hospital.operations import Hospital
+from tier_local.kinds.module import ModuleKind
 from tier_local.messages import UpdateReply
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import delete_checkpoints
@@ -74,7 +76,7 @@ def test_a_hospital_stops_when_the_budget_is_spent(
     for _ in range(releases):
         assert work_anew(site, task, kind) is None
         report = run("hospital", "privacy", "budget", "--config", site.home)
-        assert spent[-1] < report["tasks"][0]["epsilon"] <= report["datasets"][0]["epsilon"] < 8
+        assert spent[-1] < report["tasks"][0]["epsilon"] <= report["total"]["epsilon"] < 8
         spent.append(report["tasks"][0]["epsilon"])
     assert (report["tasks"][0]["unit"], report["unprotected_releases"]) == ("patient", 0)
     assert work_anew(site, task, kind) is Rule.PRIVACY_BUDGET
@@ -111,13 +113,39 @@ def test_concurrent_jobs_cannot_share_a_charge(
         assert work_anew(site, task) is Rule.PRIVACY_BUDGET
 
 
-def test_tasks_share_the_budget_of_their_data_set(site: Site, task: DraftedTask) -> None:
-    site.hospital.change_policy({"privacy": LIMITS | {"max_epsilon_per_dataset": 7}}, None)
+def test_tasks_share_one_budget_whatever_their_data_sets(site: Site, task: DraftedTask) -> None:
+    site.hospital.change_policy({"privacy": LIMITS | {"max_total_epsilon": 7}}, None)
     other = approve_variant(site, task, name="other")
     assert [work_anew(site, each) for each in (task, task, other)] == [None, None, Rule.PRIVACY_BUDGET]
     shutil.copytree(site.home / "records", site.home / "copy").rename(site.home / "records/second")
     site.hospital.approve_task(other.spec.digest, "second")
+    assert work_anew(site, other) is Rule.PRIVACY_BUDGET
+    before = site.hospital.read_privacy_budget().total.epsilon
+    site.hospital.change_policy({"privacy": LIMITS}, None)
     assert work_anew(site, other) is None
+    assert site.hospital.read_privacy_budget().total.epsilon > before
+
+
+class Panic(BaseException):
+    """Like the exception of a Rust library, such as `tokenizers`."""
+
+
+@pytest.mark.parametrize("error", [TypeError, MemoryError, Panic])
+def test_an_error_in_encoding_a_record_is_reported_only_locally(
+    site: Site, task: DraftedTask, error: type[BaseException], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    encode = ModuleKind.encode_record
+
+    def fail_for_some(kind: ModuleKind, record: Record) -> Any:
+        if record.stratum == 0:
+            raise error("a diagnosis")
+        return encode(kind, record)
+
+    monkeypatch.setattr(ModuleKind, "encode_record", fail_for_some)
+    assert {work_anew(site, task, kind) for kind in ("train", "evaluate", "statistics")} == {None}
+    log = (site.home / "state" / "site.log").read_text()
+    assert error.__name__ in log
+    assert "a diagnosis" not in log
 
 
 @pytest.mark.parametrize(
