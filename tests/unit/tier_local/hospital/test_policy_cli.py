@@ -80,7 +80,7 @@ def test_check_describes_every_limit(hospital: Hospital) -> None:
         privacy=PRIVACY_LIMITS, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77
     )
     output = run("policy", "check", hospital.policy_file).stdout
-    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "per record", "12 per data set"):
+    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "per record", "12 in total"):
         assert expected in output
 
 
