@@ -66,7 +66,12 @@ SUITES = {
     "flower-faults": Suite(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
     "hub-faults": Suite(("faults",), processes=3),
     "privacy": Suite(
-        ("e2e/test_private_task.py", "integration/tier_local/privacy", "unit/tier_local/privacy")
+        (
+            "e2e/test_private_task.py",
+            "integration/tier_local/privacy",
+            "unit/tier_local/privacy",
+            "integration/collegium/system/test_loopback_sandbox.py",
+        )
     ),
     "guides": Suite(
         (

@@ -1,6 +1,8 @@
 """Results of the ``doctor`` commands, and the checks that hub, node and hospital share."""
 
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
@@ -8,7 +10,14 @@ from typing import TYPE_CHECKING, Literal
 
 from pydantic import BaseModel, ConfigDict
 
-from collegium.system.sandbox import SandboxError, describe_sandbox_support, require_sandbox_support
+from collegium.system.sandbox import (
+    NO_SANDBOX_VARIABLE,
+    Sandbox,
+    SandboxError,
+    describe_sandbox_support,
+    require_sandbox_support,
+    restricts_ports,
+)
 from contracts.sanitize import sanitize_line
 
 if TYPE_CHECKING:
@@ -17,6 +26,10 @@ if TYPE_CHECKING:
 RENEWAL_WINDOW_DAYS = 30
 """A certificate that expires within this many days should be renewed."""
 MIN_FREE_BYTES = 2 << 30
+_PROBE_TIMEOUT_S = 120
+_PRINT_INTERFACE = (
+    "from socket import *; print(socket().getsockopt(SOL_SOCKET, SO_BINDTODEVICE, 16)[:-1].decode())"
+)
 
 CheckState = Literal["ok", "note", "failed"]
 """A check's outcome. ``note`` warns that something will stop working soon, or awaits a later setup step."""
@@ -67,6 +80,24 @@ def check_sandbox() -> Check:
         return (ok if require_sandbox_support() else note)("sandbox", describe_sandbox_support()[1])
     except SandboxError as error:
         return failed("sandbox", str(error))
+
+
+def check_loopback_sandbox() -> Check:
+    """Start a process in a loopback-only sandbox, and return a ``doctor`` result with what is enforced."""
+    name = "connections"
+    command = Sandbox(loopback_only=True).command([sys.executable, "-I", "-S", "-c", _PRINT_INTERFACE])
+    probe = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_TIMEOUT_S, check=False)
+    if probe.returncode != 0:
+        return failed(name, probe.stderr.strip().rpartition("\n")[2])
+    if probe.stdout.strip() != "lo":
+        return note(name, f"TCP is not restricted, which {NO_SANDBOX_VARIABLE}=1 permits: use a firewall")
+    if not restricts_ports():
+        return note(
+            name,
+            "the sandbox reaches no other machine by itself, but every TCP service of this one, including a "
+            "local proxy or DNS resolver: use Linux 6.7 or later, with Landlock",
+        )
+    return ok(name, "the sandbox reaches other machines only through its supervisor, and has no DNS")
 
 
 def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:

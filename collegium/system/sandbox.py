@@ -9,6 +9,7 @@ line with ``Sandbox(read=..., write=...).command([...])``. The restrictions appl
 * seccomp blocks Unix sockets (through which container runtimes, systemd and databases take commands) and the
   kernel's keyrings (which may hold tickets and passwords). A GPU's driver gets one type of Unix socket, and
   NCCL another; stream sockets stay blocked.
+* A loopback-only sandbox gets its TCP sockets from ``socket_factory``, and no other IP sockets.
 * A process that stays root loses most capabilities, and a private /proc hides other processes.
 
 This file is run as a script for a fast start, so it imports only the standard library. Existing threads are
@@ -18,17 +19,23 @@ not restricted, which is why a process enters the sandbox by starting anew throu
 import argparse
 import ctypes
 import errno
+import fcntl
 import os
 import platform
 import pwd
+import re
+import signal
+import socket
 import struct
+import subprocess
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 NO_SANDBOX_VARIABLE = "COLLEGIUM_NO_SANDBOX"
-"""Environment variable; set it to 1 to allow running on a kernel without Landlock."""
+"""Environment variable; set it to 1 to allow running on a kernel that cannot set up the whole sandbox."""
 
 _SYSTEM_READ_PATHS = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/proc"),
@@ -75,6 +82,7 @@ _FILE_RIGHTS = ((1, 0x1FFF), (2, _REFER), (3, _TRUNCATE), (5, _IOCTL_DEV))
 _RESOLVE_UNIX, _RESOLVE_UNIX_SINCE = 1 << 16, 9
 _BIND_TCP, _CONNECT_TCP = 1, 2
 _NETWORK_SINCE, _SCOPES_SINCE = 4, 6
+_LOOPBACK_PORT_COUNT = 4096
 _SCOPE_ABSTRACT_SOCKETS, _SCOPE_SIGNALS = 1, 2
 _NON_DIRECTORY_RIGHTS = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 _READ = _EXECUTE | _READ_FILE | _READ_DIR
@@ -96,6 +104,12 @@ _SYSTEM_CALLS = {
     "x86_64": (0xC000003E, 41, 53, (248, 249, 250), (109, 112)),
     "aarch64": (0xC00000B7, 198, 199, (217, 218, 219), (154, 157)),
 }
+# Per machine: the syscall numbers of seccomp, and of sendto, sendmsg and sendmmsg.
+_NETWORK_CALLS = {"x86_64": (317, (44, 46, 307)), "aarch64": (277, (206, 211, 269))}
+_SEND_FLAGS_ARGUMENTS = (3, 2, 3)
+_DENY, _NOTIFY, _ALLOW = 0x00050000 | errno.EACCES, 0x7FC00000, 0x7FFF0000
+_SET_MODE_FILTER, _NEW_LISTENER = 1, 8
+_SOCKET_FACTORY_SINCE_LINUX = (5, 14)
 _IO_URING_SETUP = 425
 """The same on every machine. io_uring can open sockets without calling ``socket``."""
 _X32_SYSCALL_BIT = 0x40000000
@@ -126,6 +140,8 @@ class Sandbox:
     """Readable and writable files and folders; they must exist."""
     connect_ports: tuple[int, ...] | None = None
     """The TCP ports it may connect to; it may then listen on none. None leaves TCP unrestricted."""
+    loopback_only: bool = False
+    """Whether its only network is TCP on this machine's `loopback_ports`. See ``collegium.system.relay``."""
     unix_sockets: bool = False
     """Whether it may use Unix sockets of any type, at any path."""
     gpus: bool = False
@@ -143,7 +159,7 @@ class Sandbox:
         if self.connect_ports is not None:
             options += ["--no-network", *(f"--connect={port}" for port in self.connect_ports)]
         options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus + ["--nccl"] * self.nccl
-        options += ["--isolated"] * self.isolated
+        options += ["--isolated"] * self.isolated + ["--loopback-only"] * self.loopback_only
         options += [f"--user={self.user}"] if self.user is not None else []
         return [sys.executable, "-I", "-S", __file__, *options, "--", *command]
 
@@ -152,6 +168,26 @@ def landlock_version() -> int:
     """Return the running kernel's Landlock ABI version, or 0 if it has no Landlock."""
     version: int = _LIBC.syscall(_CREATE_RULESET, None, ctypes.c_size_t(0), 1)
     return max(0, version)
+
+
+def restricts_ports() -> bool:
+    """Return whether this kernel's Landlock can restrict TCP ports."""
+    return landlock_version() >= _NETWORK_SINCE
+
+
+def loopback_ports() -> range:
+    """Return the ports on which a loopback-only sandbox listens and connects.
+
+    They are the last of the kernel's ephemeral ports, where no service has its usual address.
+    """
+    first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    return range(first, last + 1)[-_LOOPBACK_PORT_COUNT if restricts_ports() else 0 :]
+
+
+def has_only_loopback() -> bool:
+    """Return whether this process is in a loopback-only sandbox."""
+    with socket.socket() as probe:
+        return probe.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, 16) == b"lo\0"
 
 
 def describe_sandbox_support() -> tuple[bool, str]:
@@ -207,6 +243,9 @@ def enter_sandbox(sandbox: Sandbox) -> None:
     if os.geteuid() == 0:
         _drop_capabilities()
     _check_result("no_new_privs", _LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+    # Before Landlock, which then keeps the sandbox from tracing the factory.
+    if sandbox.loopback_only and not sandbox.isolated and not has_only_loopback():
+        _start_socket_factory()
     if ruleset is not None:
         _check_result("Landlock", _LIBC.syscall(_RESTRICT_SELF, ruleset, 0))
         os.close(ruleset)
@@ -219,7 +258,7 @@ def _create_ruleset(sandbox: Sandbox, version: int) -> int:
     if (sandbox.gpus or sandbox.nccl) and not sandbox.unix_sockets and version >= _RESOLVE_UNIX_SINCE:
         # No rule grants this right, so these types of socket reach no service outside the sandbox.
         files |= _RESOLVE_UNIX
-    restrict_network = sandbox.connect_ports is not None and version >= _NETWORK_SINCE
+    restrict_network = (sandbox.connect_ports is not None or sandbox.loopback_only) and restricts_ports()
     handled = [
         files,
         (_BIND_TCP | _CONNECT_TCP) * restrict_network,
@@ -233,8 +272,11 @@ def _create_ruleset(sandbox: Sandbox, version: int) -> int:
     for path, rights in _allowed_paths(sandbox):
         _allow_path(ruleset, path, rights & files)
     if restrict_network:
-        for port in sandbox.connect_ports or ():
-            rule = struct.pack("2Q", _CONNECT_TCP, port)
+        ports = dict.fromkeys(sandbox.connect_ports or (), _CONNECT_TCP)
+        if sandbox.loopback_only:
+            ports |= {0: _BIND_TCP} | dict.fromkeys(loopback_ports(), _BIND_TCP | _CONNECT_TCP)
+        for port, rights in ports.items():
+            rule = struct.pack("2Q", rights, port)
             _check_result(f"port {port}", _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PORT, rule, 0))
     return ruleset
 
@@ -321,62 +363,151 @@ def _drop_capabilities() -> None:
     _check_result("capabilities", _LIBC.capset(header, struct.pack("6I", kept, kept, 0, 0, 0, 0)))
 
 
+class _Argument(NamedTuple):
+    """A condition of a seccomp filter: that a syscall's argument is among some values, or is not."""
+
+    position: int
+    values: tuple[int, ...]
+    is_among: bool
+    mask: int = 0xFFFFFFFF
+
+
+def _match_family(*families: int, is_among: bool) -> _Argument:
+    return _Argument(0, families, is_among)
+
+
+def _match_other_type(*types: int) -> _Argument:
+    return _Argument(1, types, is_among=False, mask=_TYPE_WITHOUT_FLAGS)
+
+
+def _match_flag(position: int, flag: int) -> _Argument:
+    return _Argument(position, (flag,), is_among=True, mask=flag)
+
+
+def _start_socket_factory() -> None:
+    """Make ``socket_factory`` create all further IPv4 sockets of this process and its descendants."""
+    _, socket_call, *_ = _SYSTEM_CALLS[_require_machine()]
+    seccomp_call, _ = _NETWORK_CALLS[_require_machine()]
+    script, ports = Path(__file__).with_name("socket_factory.py"), loopback_ports()
+    ours, theirs = socket.socketpair()
+    try:
+        with ours, theirs:
+            if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) < _SOCKET_FACTORY_SINCE_LINUX:
+                raise SandboxError(f"this is Linux {platform.release()}")
+            command = [sys.executable, "-I", "-S", str(script), str(ports.start), str(ports.stop)]
+            environment = {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}}
+            lifeline, held = os.pipe()
+            subprocess.call(command, env=environment, stdin=theirs.fileno(), stdout=held, stderr=held)
+            os.close(held)
+            program = _build_filter(socket_call, [_match_family(socket.AF_INET, is_among=True)], _NOTIFY)
+            result = _LIBC.syscall(seccomp_call, _SET_MODE_FILTER, _NEW_LISTENER, ctypes.byref(program))
+            socket.send_fds(ours, [b"."], [notifications := _check_result("seccomp", result)])
+            os.close(notifications)
+            _die_when_closed(lifeline)
+    except SandboxError as error:
+        if os.environ.get(NO_SANDBOX_VARIABLE) != "1":
+            raise SandboxError(
+                f"connections cannot be restricted ({error}): use Linux 5.14 or later, where nothing else "
+                f"uses seccomp's notifications; or set {NO_SANDBOX_VARIABLE}=1 to run without that"
+            ) from error
+
+
+def _die_when_closed(pipe: int) -> None:
+    """Have the kernel kill this process, also after ``exec``, when a pipe's writer ends.
+
+    A service without its socket factory could never connect again. This way, its supervisor restarts it.
+    """
+    os.set_inheritable(pipe, True)
+    fcntl.fcntl(pipe, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
+    fcntl.fcntl(pipe, fcntl.F_SETFL, os.O_ASYNC)
+
+
 def _install_seccomp_filters(sandbox: Sandbox) -> None:
-    """Deny the keyring syscalls and, unless allowed, Unix sockets other than pairs, CUDA's and NCCL's."""
-    if platform.machine() not in _SYSTEM_CALLS:
-        raise SandboxError(f"Unix sockets and keyrings cannot be blocked on {platform.machine()}")
-    architecture, socket_call, pair_call, key_calls, group_calls = _SYSTEM_CALLS[platform.machine()]
+    """Deny keyrings, ways around the network's limits and, unless allowed, most Unix sockets."""
+    _, socket_call, pair_call, key_calls, group_calls = _SYSTEM_CALLS[_require_machine()]
+    seccomp_call, send_calls = _NETWORK_CALLS[_require_machine()]
     for call in key_calls:
-        _deny_syscall(architecture, call)
+        _deny_syscall(call)
     if sandbox.isolated:
-        for call in (*group_calls, _IO_URING_SETUP):
-            _deny_syscall(architecture, call)
+        for call in group_calls:
+            _deny_syscall(call)
         # Landlock's rules for ports cover neither UDP nor MPTCP, nor listening without `bind`.
-        _deny_syscall(architecture, socket_call, allowed_families=(_AF_UNIX,))
-    if sandbox.unix_sockets:
-        return
-    _deny_syscall(architecture, _IO_URING_SETUP)
-    _deny_syscall(architecture, pair_call, allowed_types=_PAIR_TYPES)
-    # Filters add up: the first limits the family, the second the type of a Unix socket.
-    _deny_syscall(architecture, socket_call, allowed_families=(*_SOCKET_FAMILIES, _AF_UNIX))
-    unix_types = (_SOCK_SEQPACKET,) * sandbox.gpus + (_SOCK_DGRAM,) * sandbox.nccl
-    _deny_syscall(architecture, socket_call, allowed_families=_SOCKET_FAMILIES, allowed_types=unix_types)
+        _deny_syscall(socket_call, _match_family(_AF_UNIX, is_among=False))
+    limits_ports = sandbox.connect_ports is not None or sandbox.loopback_only
+    if limits_ports:
+        # Landlock checks neither MPTCP and SCTP nor TCP Fast Open, which connects by sending.
+        other_protocol = _Argument(2, (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP), is_among=False)
+        is_ip = _match_family(socket.AF_INET, socket.AF_INET6, is_among=True)
+        _deny_syscall(socket_call, is_ip, other_protocol)
+        _deny_syscall(socket_call, is_ip, _match_other_type(socket.SOCK_STREAM, _SOCK_DGRAM))
+        for call, position in zip(send_calls, _SEND_FLAGS_ARGUMENTS, strict=True):
+            _deny_syscall(call, _match_flag(position, socket.MSG_FASTOPEN))
+    if sandbox.loopback_only:
+        # No UDP, and so no DNS, whose queries could carry data.
+        other_family = _match_family(socket.AF_INET, socket.AF_NETLINK, _AF_UNIX, is_among=False)
+        is_ipv4 = _match_family(socket.AF_INET, is_among=True)
+        _deny_syscall(socket_call, other_family)
+        _deny_syscall(socket_call, is_ipv4, _match_other_type(socket.SOCK_STREAM))
+        # Once the factory has died, a process could otherwise take its place.
+        _deny_syscall(seccomp_call, _match_flag(1, _NEW_LISTENER))
+    if sandbox.isolated or limits_ports or not sandbox.unix_sockets:
+        _deny_syscall(_IO_URING_SETUP)
+    if not sandbox.unix_sockets:
+        _deny_syscall(pair_call, _match_other_type(*_PAIR_TYPES))
+        _deny_syscall(socket_call, _match_family(*_SOCKET_FAMILIES, _AF_UNIX, is_among=False))
+        unix_types = (_SOCK_SEQPACKET,) * sandbox.gpus + (_SOCK_DGRAM,) * sandbox.nccl
+        _deny_syscall(socket_call, _match_family(_AF_UNIX, is_among=True), _match_other_type(*unix_types))
 
 
-def _deny_syscall(
-    architecture: int,
-    call: int,
-    allowed_families: tuple[int, ...] = (),
-    allowed_types: tuple[int, ...] = (),
-) -> None:
-    """Install a BPF filter that fails a syscall with EACCES, except for an allowed socket family or type."""
+def _require_machine() -> str:
+    if platform.machine() not in _SYSTEM_CALLS:
+        raise SandboxError(f"sockets and keyrings cannot be blocked on {platform.machine()}")
+    return platform.machine()
+
+
+def _deny_syscall(call: int, *conditions: _Argument) -> None:
+    """Fail a syscall with EACCES whenever its arguments meet all the conditions."""
+    program = _build_filter(call, conditions, _DENY)
+    _check_result("seccomp", _LIBC.prctl(_PR_SET_SECCOMP, 2, ctypes.byref(program), 0, 0))
+
+
+class _Program(ctypes.Structure):
+    """``struct sock_fprog``."""
+
+    _fields_ = (("length", ctypes.c_ushort), ("code", ctypes.c_char_p))
+
+
+def _build_filter(call: int, conditions: Sequence[_Argument], action: int) -> _Program:
+    """Return a BPF program that takes an action on a syscall whose arguments meet all the conditions."""
     load, bitwise_and, equal, at_least, ret = 0x20, 0x54, 0x15, 0x35, 0x06
-    load_type = 6 + len(allowed_families)
-    deny = load_type + 2 + len(allowed_types)
-    allow = deny + 1
+    matched = 5 + sum(3 + len(each.values) for each in conditions)
+    allow, deny = matched + 1, matched + 2
     # Each instruction: opcode, line to jump to if true, line to jump to if false, operand.
     program = [
         (load, 1, 1, 4),  # the architecture
-        (equal, 2, deny, architecture),
+        (equal, 2, deny, _SYSTEM_CALLS[platform.machine()][0]),
         (load, 3, 3, 0),  # the call's number
         (at_least, deny, 4, _X32_SYSCALL_BIT),
         (equal, 5, allow, call),
-        (load, 6, 6, 16),  # the first argument
-        *((equal, allow, line, family) for line, family in enumerate(allowed_families, start=7)),
-        (load, load_type + 1, load_type + 1, 24),  # the second argument
-        (bitwise_and, load_type + 2, load_type + 2, _TYPE_WITHOUT_FLAGS),
-        *((equal, allow, line, kind) for line, kind in enumerate(allowed_types, start=load_type + 3)),
-        (ret, 0, 0, 0x00050000 | errno.EACCES),
-        (ret, 0, 0, 0x7FFF0000),
     ]
+    for position, values, is_among, mask in conditions:
+        start = len(program)
+        following = start + 3 + len(values)
+        if_found, otherwise = (following, allow) if is_among else (allow, following)
+        program += [
+            (load, start + 1, start + 1, 16 + 8 * position),
+            (bitwise_and, start + 2, start + 2, mask),
+            *((equal, if_found, line, value) for line, value in enumerate(values, start=start + 3)),
+            (at_least, otherwise, otherwise, 0),
+        ]
+    program += [(ret, 0, 0, action), (ret, 0, 0, _ALLOW), (ret, 0, 0, _DENY)]
     lines = [
         # BPF jump offsets are relative to the next instruction.
         struct.pack("HBBI", what, *(to - line if what in (equal, at_least) else 0 for to in (yes, no)), value)
         for line, (what, yes, no, value) in enumerate(program, start=1)
     ]
-    code = ctypes.create_string_buffer(b"".join(lines))
-    head = struct.pack("HxxxxxxP", len(lines), ctypes.addressof(code))
-    _check_result("seccomp", _LIBC.prctl(_PR_SET_SECCOMP, 2, head, 0, 0))
+    return _Program(len(lines), b"".join(lines))
 
 
 def _check_result(what: str, result: int) -> int:
@@ -398,6 +529,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--no-network", action="store_true", help="block all TCP ports except those of --connect"
     )
+    parser.add_argument("--loopback-only", action="store_true", help="allow only TCP within this machine")
     parser.add_argument("--unix-sockets", action="store_true")
     parser.add_argument("--gpus", action="store_true")
     parser.add_argument("--nccl", action="store_true")
@@ -417,6 +549,7 @@ def main() -> None:
                 read=tuple(arguments.read),
                 write=tuple(arguments.write),
                 connect_ports=ports,
+                loopback_only=arguments.loopback_only,
                 unix_sockets=arguments.unix_sockets,
                 gpus=arguments.gpus,
                 nccl=arguments.nccl,

@@ -432,7 +432,9 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
     site = build_site_profile(settings.site_file())
     writable = (*site.write, settings.kit, settings.policy_file.parent, settings.model_cache)
     readable = (*site.read, *list_pip_paths())
-    return settings.api, replace(site, read=readable, write=tuple(filter(os.path.exists, writable)))
+    return settings.api, replace(
+        site, read=readable, write=tuple(filter(os.path.exists, writable)), loopback_only=False
+    )
 
 
 def _read_health(file: Path) -> Health:

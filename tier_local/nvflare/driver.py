@@ -24,6 +24,7 @@ from tier_local.nvflare.listener import ConcurrentHandshakeServer, QueuedConnect
 from tier_local.nvflare.member_listener import MemberListener
 from tier_local.nvflare.patches.drivers import skip_driver_search
 from tier_local.nvflare.patches.heartbeats import close_when_silent
+from tier_local.nvflare.patches.loopback import keep_to_loopback
 from tier_local.provisioning.connection import (
     CONNECTION_FILE,
     ClientGreeting,
@@ -55,6 +56,7 @@ def register_driver(kit: Kit, purpose: Purpose) -> None:
     if kit.role is Role.SERVER:
         driver_mgr.register(_ServerDriver)
     else:
+        keep_to_loopback()
         driver_mgr.register(_SiteDriver)
         _SiteDriver.publish(ConnectionState())
     skip_driver_search()

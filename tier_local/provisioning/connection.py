@@ -3,11 +3,15 @@
 The greeting is one line of JSON in each direction, before NVFlare's protocol starts. It tells a site why it
 is refused, and the node which sites are connected. A client requests it through ALPN (RFC 7301). The server
 also checks the membership of clients that do not, such as NVFlare's admin client.
+
+A sandboxed site has no network. Its supervisor opens the connection or tunnel, and relays the TLS records.
 """
 
+import os
 import socket
 import ssl
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -16,6 +20,7 @@ import collegium
 from collegium.http.ca_bundle import describe_certificate_error, is_unknown_ca
 from collegium.http.proxies import find_proxy
 from collegium.http.tunnel import ProxyError, open_tunnel
+from collegium.system.relay import connect_to_supervisor, serve_sandbox, splice
 from contracts.versions import Version, are_compatible, describe_mismatch
 from tier_local.errors import InvalidInputError, ServerUnavailableError
 from tier_local.network import SiteName
@@ -24,7 +29,11 @@ from tier_local.provisioning.kit import Kit, Role
 ALPN_PROTOCOL = "collegium"
 CONNECTION_FILE = "connection.json"
 """File in a site's workspace that holds its `ConnectionState`."""
+RELAY_VARIABLE = "COLLEGIUM_SERVER_RELAY"
+"""Environment variable with the address of `relay_to_server`."""
 _TIMEOUT_S = 15.0
+_RELAY_TIMEOUT_S = 120.0
+"""The supervisor may wait for DNS, and then for each of the server's addresses."""
 _MAX_GREETING_BYTES = 1 << 16
 
 Refusal = Literal["not_a_member", "key_replaced", "incompatible_version"]
@@ -88,16 +97,17 @@ class ServerGreeting(_Greeting):
 def connect_to_server(kit: Kit, greeting: ClientGreeting) -> tuple[ssl.SSLSocket, ServerGreeting]:
     """Connect to the network's server with mutual TLS, and exchange greetings.
 
-    A site uses the proxy that its environment names. A node reaches its own server directly.
+    A site uses its supervisor's relay, or else the proxy that its environment names. A node reaches its own
+    server directly.
 
     Raises:
         ConnectionFailedError: The server is unreachable or not authentic, or it refuses this client.
         InvalidInputError: The kit's files are unusable.
     """
     host, port = kit.server_address()
-    proxy = find_proxy("https", host, port) if kit.role is Role.SITE else None
+    relay = os.environ.get(RELAY_VARIABLE)
     with ExitStack() as on_failure:
-        plain = on_failure.enter_context(_open_socket(host, port, proxy[1] if proxy else None))
+        plain = on_failure.enter_context(_open_relayed_socket(relay) if relay else _open_socket(kit))
         try:
             connection = on_failure.enter_context(_load_context(kit).wrap_socket(plain, server_hostname=host))
             if connection.selected_alpn_protocol() != ALPN_PROTOCOL:
@@ -113,10 +123,55 @@ def connect_to_server(kit: Kit, greeting: ClientGreeting) -> tuple[ssl.SSLSocket
     return connection, reply
 
 
-def _open_socket(host: str, port: int, proxy_url: str | None) -> socket.socket:
+@contextmanager
+def relay_to_server(kit: Kit) -> Iterator[dict[str, str]]:
+    """Connect a sandboxed site to its server on request, and yield the environment with which it can ask.
+
+    A request names no address, so the site cannot choose whom DNS or the proxy are asked for. The reply is
+    one line with a `ConnectionState`. Does nothing for a server's kit.
+    """
+
+    def relay(site: socket.socket) -> None:
+        try:
+            server = _open_socket(kit)
+        except ConnectionFailedError as error:
+            site.sendall(
+                ConnectionState(code=error.code, detail=str(error)).model_dump_json().encode() + b"\n"
+            )
+            return
+        with server:
+            site.sendall(ConnectionState(is_connected=True).model_dump_json().encode() + b"\n")
+            splice(site, server)
+
+    if kit.role is not Role.SITE:
+        yield {}
+        return
+    with serve_sandbox(relay) as address:
+        yield {RELAY_VARIABLE: address}
+
+
+def _open_relayed_socket(address: str) -> socket.socket:
+    with ExitStack() as on_failure:
+        try:
+            plain = on_failure.enter_context(connect_to_supervisor(address))
+            plain.settimeout(_RELAY_TIMEOUT_S)
+            with plain.makefile("rb", buffering=0) as stream:
+                state = ConnectionState.model_validate_json(stream.readline(_MAX_GREETING_BYTES))
+        except (OSError, ValidationError) as error:
+            message = "the site's supervisor does not relay the connection: restart the site"
+            raise ConnectionFailedError("unreachable", message) from error
+        if state.code is not None:
+            raise ConnectionFailedError(state.code, str(state.detail))
+        on_failure.pop_all()
+    plain.settimeout(_TIMEOUT_S)
+    return plain
+
+
+def _open_socket(kit: Kit) -> socket.socket:
+    host, port = kit.server_address()
     try:
-        if proxy_url is not None:
-            return open_tunnel(proxy_url, host, port, _TIMEOUT_S)
+        if kit.role is Role.SITE and (proxy := find_proxy("https", host, port)):
+            return open_tunnel(proxy[1], host, port, _TIMEOUT_S)
         return socket.create_connection((host, port), _TIMEOUT_S)
     except ProxyError as error:
         raise ConnectionFailedError("proxy_failed", str(error)) from error

@@ -42,7 +42,7 @@ SITE_ENVIRONMENT = {
 }
 """glibc malloc settings for training processes ("Memory Allocation Tunables" in the glibc manual)."""
 
-_INHERITED = ("PYTHON*", "*_proxy", "*_PROXY", CA_VARIABLE)
+_INHERITED = ("PYTHON*", CA_VARIABLE)
 
 
 def build_federation_environment(threads: int, site_files: Path) -> dict[str, str]:

@@ -9,7 +9,16 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from collegium.system.checks import Check, all_pass, check_disk_space, check_sandbox, failed, note, ok
+from collegium.system.checks import (
+    Check,
+    all_pass,
+    check_disk_space,
+    check_loopback_sandbox,
+    check_sandbox,
+    failed,
+    note,
+    ok,
+)
 from contracts.task import TaskSpec
 from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE
 from tier_local.devices import count_gpus, may_use_gpu
@@ -27,6 +36,7 @@ from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 from tier_local.site.scope import CLOCK_TOLERANCE_S
 from tier_local.site.workers.launcher import serve_launches
+from tier_local.site.workers.settings import PLAIN_TRAFFIC_RISK
 
 _DEVICE_TIMEOUT_S = 600
 _TRIAL_TIMEOUT_S = 6 * 3600
@@ -57,9 +67,10 @@ def hospital_checks(
     now = now or datetime.now(UTC)
     policy = _run_check("policy", lambda: _check_policy(hospital))
     egress_log = _run_check("egress log", lambda: _check_egress_log(hospital, now))
-    sandbox = check_sandbox()
+    sandbox = check_sandbox(), check_loopback_sandbox()
     own = [
-        sandbox,
+        *sandbox,
+        *_check_worker_network(hospital),
         policy,
         egress_log,
         _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
@@ -71,7 +82,11 @@ def hospital_checks(
     ]
     can_compute = with_workers or hospital.workers is None
     # A trial round checks the workers itself, which saves a second wait in Slurm's queue.
-    if can_compute and all_pass([sandbox, policy, egress_log]) and (hospital.workers is None or spec is None):
+    if (
+        can_compute
+        and all_pass([*sandbox, policy, egress_log])
+        and (hospital.workers is None or spec is None)
+    ):
         own += _check_device(hospital)
     approvals = [_check_approvals(hospital)] if all_pass([policy]) else []
     found = [
@@ -96,6 +111,11 @@ def _run_check(name: str, check: Callable[[], str]) -> Check:
         return failed(name, error.detail)
     except (InnerRoundError, OSError) as error:
         return failed(name, str(error))
+
+
+def _check_worker_network(hospital: HospitalSettings) -> Iterator[Check]:
+    if hospital.workers is not None and hospital.workers.machines > 1:
+        yield note("workers' network", f"{PLAIN_TRAFFIC_RISK}. Isolate their network with a firewall")
 
 
 def _check_policy(hospital: HospitalSettings) -> str:

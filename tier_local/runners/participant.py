@@ -2,8 +2,8 @@
 
 `serve` runs NVFlare in its own process tree and restarts it when it exits. It holds a file lock in the kit's
 folder, which the kernel releases however the process dies, so `get_running_pid` is never stale. NVFlare's
-processes are sandboxed (see `sandbox_profiles`); the supervisor is not, and therefore also starts a site's
-workers through SSH or Slurm.
+processes are sandboxed (see `sandbox_profiles`); the supervisor is not, and therefore also connects a site
+to its server, and starts its workers through SSH or Slurm.
 """
 
 import contextlib
@@ -20,11 +20,13 @@ from typing import BinaryIO
 from cryptography.x509 import NameOID
 
 from collegium.machine.errors import ConflictError
+from collegium.system.checks import check_loopback_sandbox
 from collegium.system.files import try_instance_lock, try_lock
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
 from collegium.system.supervisor import SignalWaiter
 from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.provisioning.connection import relay_to_server
 from tier_local.provisioning.kit import Kit, Role, get_subject
 from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
@@ -61,14 +63,18 @@ def serve(kit: Kit) -> None:
     _require_servable(kit)
     signals = SignalWaiter()
     plan = SiteFile.load(kit.site_files_folder, kit.name).worker_plan if kit.role is Role.SITE else None
-    with (kit.folder / _LOCK_FILE).open("a+b") as lock, serve_launches(plan) as launcher_environment:
+    with (
+        (kit.folder / _LOCK_FILE).open("a+b") as lock,
+        serve_launches(plan) as launcher_environment,
+        relay_to_server(kit) as relay_environment,
+    ):
         _acquire_lock(lock, kit)
         kit.update_storage_paths()
         has_settled = False
         while True:
             started_s = time.monotonic()
             with ProcessTree(grace_seconds=_GRACE_SECONDS) as tree:
-                exit_code = _run(kit, tree, signals, launcher_environment)
+                exit_code = _run(kit, tree, signals, launcher_environment | relay_environment)
             if exit_code is None:
                 return
             message = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
@@ -165,6 +171,10 @@ def _require_servable(kit: Kit) -> None:
     if kit.role is Role.SERVER:
         read_members(find_members_folder(kit.folder))
         _require_port_permission(kit.server_address()[1])
+    elif (found := check_loopback_sandbox()).state == "failed":
+        raise InvalidInputError(found.detail)
+    elif found.state == "note":
+        sys.stderr.write(f"{kit.name}, {found.name}: {found.detail}\n")
 
 
 def _require_port_permission(port: int) -> None:

@@ -40,12 +40,16 @@ def build_kit_profile(kit: Kit) -> Sandbox:
 
 
 def build_site_profile(site: SiteFile) -> Sandbox:
-    """Return a site's sandbox rules: read its data, models and policy, write its state, use its device."""
+    """Return a site's sandbox rules: read its data, models and policy, write its state, use its device.
+
+    It has no network of its own. Its supervisor relays its connections to the server and to remote workers.
+    """
     # Local workers start inside this sandbox, so it must permit all that theirs does.
     plan, gpus = site.worker_plan, may_use_gpu(site.local_device)
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()),
         write=(site.state_folder,),
+        loopback_only=True,
         gpus=gpus,
         nccl=gpus and plan is not None and plan.build_sandbox().nccl,
     )

@@ -1,29 +1,55 @@
 """Starts a site's workers on one machine, inside a sandbox: `python -m tier_local.site.workers.agent PLAN`.
 
 Under SSH or Slurm this process is not sandboxed itself. It therefore acts only on its argument, which comes
-from the hospital's settings. The first line of its input comes from the site, and is passed on unparsed. When
-the input closes or a worker exits, it kills all workers.
+from the hospital's settings. The first line of its input is a `Ticket`, whose address the site's supervisor
+has chosen. When the input closes or a worker exits, it kills all workers.
 """
 
 import resource
 import select
+import socket
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from pydantic import BaseModel
 
 from collegium.system.environment import inherit_environment
 from collegium.system.processes import ProcessTree
+from collegium.system.relay import LOOPBACK, listen_on_loopback, serve_connections, splice
 from collegium.system.sandbox import Sandbox
 from tier_local.devices import DeviceSetting, may_use_gpu, requires_gpu
 from tier_local.site.workers.settings import WorkerSettings
 
 MAX_TICKET_BYTES = 4096
-"""Size limit of the ticket: the line that tells workers the site's port and their credential."""
 _POLL_SECONDS = 0.5
+_CONNECT_SECONDS = 120.0
+
+
+class Ticket(BaseModel, frozen=True):
+    """Tells workers where to connect to their site, and with which credential."""
+
+    host: str = LOOPBACK
+    port: int
+    credential: str
+
+    def encode(self) -> bytes:
+        """Return the ticket as one line."""
+        return self.model_dump_json().encode() + b"\n"
+
+    def connect(self) -> socket.socket:
+        """Connect to the site. A failure is also written to the output, which the site logs."""
+        try:
+            return socket.create_connection((self.host, self.port), _CONNECT_SECONDS)
+        except OSError as error:
+            sys.stderr.write(
+                f"cannot connect to the site at {self.host}:{self.port}: {error}; "
+                "check site_address and the firewall\n"
+            )
+            raise
 
 
 class WorkerPlan(BaseModel, frozen=True):
@@ -39,6 +65,8 @@ class WorkerPlan(BaseModel, frozen=True):
         return Sandbox(
             read=(self.model_cache,),
             write=writable,
+            # NCCL and Gloo choose their own addresses and ports, so they cannot use a relay.
+            loopback_only=self.settings.machines == 1,
             gpus=may_use_gpu(self.device),
             nccl=requires_gpu(self.device) and self.settings.world_size > 1,
         )
@@ -48,11 +76,27 @@ class WorkerPlan(BaseModel, frozen=True):
         return [sys.executable, "-P", "-m", f"tier_local.site.workers.{module}", self.model_dump_json()]
 
 
+@contextmanager
+def _relay_to_site(plan: WorkerPlan, ticket: Ticket) -> Iterator[Ticket]:
+    """Yield the ticket for this machine's workers: to a relay, if their sandbox cannot reach the site."""
+
+    def relay(worker: socket.socket) -> None:
+        with ticket.connect() as site:
+            splice(worker, site)
+
+    if plan.settings.is_remote and plan.build_sandbox().loopback_only:
+        with serve_connections(listen_on_loopback(), relay) as port:
+            yield Ticket(port=port, credential=ticket.credential)
+    else:
+        yield ticket
+
+
 def _main(plan: WorkerPlan) -> int:
-    ticket = sys.stdin.buffer.readline(MAX_TICKET_BYTES)
+    received = Ticket.model_validate_json(sys.stdin.buffer.readline(MAX_TICKET_BYTES))
     # A core dump would write tokenized records to a disk.
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with (
+        _relay_to_site(plan, received) as ticket,
         tempfile.TemporaryDirectory(prefix="collegium-workers-") as scratch,
         ProcessTree(scratch_folder=Path(scratch)) as tree,
     ):
@@ -70,7 +114,7 @@ def _main(plan: WorkerPlan) -> int:
         )
         assert ranks.stdin is not None
         with suppress(BrokenPipeError), ranks.stdin:
-            ranks.stdin.write(ticket)
+            ranks.stdin.write(ticket.encode())
         while ranks.poll() is None:
             if select.select([sys.stdin], [], [], _POLL_SECONDS)[0]:
                 return 0

@@ -1,6 +1,5 @@
 """The site's end of its workers: starts them, calls them all at once, and detects their failure."""
 
-import json
 import logging
 import select
 import socket
@@ -10,13 +9,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from collegium.system.relay import listen_on_loopback
 from tier_local.devices import DeviceType
 from tier_local.errors import InvalidInputError, PolicyRefusalError, WorkerError
 from tier_local.rules import Rule
 from tier_local.site.policy.resources import require_gpu_permission
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers import wire
-from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.launcher import launch
 
 _POLL_SECONDS = 0.5
@@ -138,17 +138,16 @@ class WorkerGroup:
         settings, credential = self._settings, wire.create_credential()
         timeout_s = settings.slurm.queue_timeout_seconds if settings.slurm else settings.timeout_seconds
         deadline_s, places = time.monotonic() + timeout_s, {}
-        with socket.create_server((settings.listen_address, 0), backlog=socket.SOMAXCONN) as listener:
-            ticket = json.dumps({"port": listener.getsockname()[1], "credential": credential}) + "\n"
-            self._launch = launch(plan, ticket.encode())
+        with listen_on_loopback() as listener:
+            self._launch = launch(plan, Ticket(port=listener.getsockname()[1], credential=credential))
             while len(self._workers) < settings.world_size:
                 self._wait([listener], deadline_s - time.monotonic(), check_cancelled)
-                plain, peer = listener.accept()
+                plain = listener.accept()[0]
                 plain.settimeout(_HANDSHAKE_SECONDS)
                 try:
                     worker = wire.wrap_socket(plain, credential, server_side=True)
                 except OSError as error:
-                    _log.warning("refused an unauthenticated worker at %s: %s", peer[0], error)
+                    _log.warning("refused an unauthenticated worker: %s", error)
                     continue
                 worker.settimeout(_TRANSFER_SECONDS)
                 host, _, local_rank = places[worker] = wire.receive(worker)

@@ -2,27 +2,35 @@
 
 A sandboxed site must reach neither SSH keys nor Slurm's authentication service, because either would let it
 run any command outside its sandbox. Its supervisor therefore runs `serve_launches`, which starts one fixed
-command on request.
+command on request, and relays those workers' connections into the sandbox.
 
 A launch is represented by a socket. The site reads the workers' output from it, and the workers are stopped
 when the site closes it or dies.
 """
 
-import hmac
 import os
-import secrets
 import select
 import shlex
 import socket
-import socketserver
 import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from pydantic import ValidationError
+
 from collegium.system.processes import ProcessTree
+from collegium.system.relay import (
+    LOOPBACK,
+    REQUEST_TIMEOUT_S,
+    connect_to_supervisor,
+    serve_connections,
+    serve_sandbox,
+    splice,
+)
+from collegium.system.sandbox import loopback_ports
 from tier_local.devices import requires_gpu
-from tier_local.site.workers.agent import MAX_TICKET_BYTES, WorkerPlan
+from tier_local.site.workers.agent import MAX_TICKET_BYTES, Ticket, WorkerPlan
 
 LAUNCHER_VARIABLE = "COLLEGIUM_WORKER_LAUNCHER"
 """Environment variable with the loopback port and the token of `serve_launches`, as `PORT:TOKEN`."""
@@ -30,7 +38,6 @@ MAX_LAUNCHES = 8
 """Concurrent launches per site, so that a compromised site cannot fill a cluster's queue."""
 
 _POLL_SECONDS = 0.5
-_REQUEST_SECONDS = 10.0
 _GRACE_SECONDS = 3.0
 
 
@@ -61,12 +68,12 @@ def build_commands(plan: WorkerPlan) -> list[list[str]]:
     return [["srun", *flags, *slurm.srun_options, *agent]]
 
 
-def launch(plan: WorkerPlan, ticket: bytes) -> socket.socket:
+def launch(plan: WorkerPlan, ticket: Ticket) -> socket.socket:
     """Start a site's workers, and return a socket that carries their output. Closing it stops them.
 
     Args:
         plan: The hospital's settings. Remote workers are started from the supervisor's own copy.
-        ticket: One line that tells the workers how to connect to the site.
+        ticket: The loopback port on which the site waits for its workers, and their credential.
 
     Raises:
         OSError: The workers are remote, and the site's supervisor cannot be reached.
@@ -77,9 +84,8 @@ def launch(plan: WorkerPlan, ticket: bytes) -> socket.socket:
         return ours
     if LAUNCHER_VARIABLE not in os.environ:
         raise ConnectionError("remote workers need a site that `collegium hospital start` runs")
-    port, _, token = os.environ[LAUNCHER_VARIABLE].partition(":")
-    connection = socket.create_connection(("127.0.0.1", int(port)), _REQUEST_SECONDS)
-    connection.sendall(token.encode() + ticket)
+    connection = connect_to_supervisor(os.environ[LAUNCHER_VARIABLE])
+    connection.sendall(ticket.encode())
     return connection
 
 
@@ -93,34 +99,43 @@ def serve_launches(plan: WorkerPlan | None) -> Iterator[dict[str, str]]:
     if plan is None or not plan.settings.is_remote:
         yield {}
         return
-    token, slots = secrets.token_hex(32), threading.Semaphore(MAX_LAUNCHES)
+    slots = threading.Semaphore(MAX_LAUNCHES)
 
-    class Handler(socketserver.StreamRequestHandler):
-        timeout = _REQUEST_SECONDS
-
-        def handle(self) -> None:
-            assert plan is not None
-            with suppress(OSError):
-                if not hmac.compare_digest(self.rfile.read(len(token)), token.encode()):
-                    return
-                ticket = self.rfile.readline(MAX_TICKET_BYTES)
-                if not slots.acquire(blocking=False):
-                    self.wfile.write(f"{MAX_LAUNCHES} groups of workers are already running".encode())
-                    return
-                try:
-                    _run_agents(plan, ticket, self.connection.dup())
-                finally:
-                    slots.release()
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, name="worker-launcher", daemon=True).start()
+    def handle(site: socket.socket) -> None:
+        with site.makefile("rb") as stream:
+            line = stream.readline(MAX_TICKET_BYTES)
+        if not slots.acquire(blocking=False):
+            site.sendall(f"{MAX_LAUNCHES} groups of workers are already running".encode())
+            return
         try:
-            yield {LAUNCHER_VARIABLE: f"{server.server_address[1]}:{token}"}
+            with _relay_from_workers(plan, Ticket.model_validate_json(line)) as ticket:
+                _run_agents(plan, ticket, site.dup())
+        except (OSError, ValidationError) as error:
+            site.sendall(f"cannot listen for workers on {plan.settings.site_address}: {error}".encode())
         finally:
-            server.shutdown()
+            slots.release()
+
+    with serve_sandbox(handle) as address:
+        yield {LAUNCHER_VARIABLE: address}
 
 
-def _run_agents(plan: WorkerPlan, ticket: bytes, site: socket.socket) -> None:
+@contextmanager
+def _relay_from_workers(plan: WorkerPlan, ticket: Ticket) -> Iterator[Ticket]:
+    """Forward a new port at `site_address` to the site's loopback port, and yield the ticket for that one."""
+    # The site must not make its supervisor expose another service of this machine.
+    if ticket.port not in loopback_ports():
+        raise PermissionError(f"port {ticket.port} is outside the sandbox")
+
+    def relay(worker: socket.socket) -> None:
+        with socket.create_connection((LOOPBACK, ticket.port), REQUEST_TIMEOUT_S) as site:
+            splice(worker, site)
+
+    listener = socket.create_server((plan.settings.site_address, 0), backlog=socket.SOMAXCONN)
+    with serve_connections(listener, relay, plan.settings.world_size) as port:
+        yield Ticket(host=listener.getsockname()[0], port=port, credential=ticket.credential)
+
+
+def _run_agents(plan: WorkerPlan, ticket: Ticket, site: socket.socket) -> None:
     """Run the agents until one exits or the site hangs up; close `site` once all have ended."""
     site.setblocking(True)
     # The grace period lets `srun` cancel its job.
@@ -134,7 +149,7 @@ def _run_agents(plan: WorkerPlan, ticket: bytes, site: socket.socket) -> None:
                 agents.append(agent)
                 assert agent.stdin is not None
                 with suppress(BrokenPipeError):
-                    agent.stdin.write(ticket)
+                    agent.stdin.write(ticket.encode())
             hangup = select.poll()
             hangup.register(site, select.POLLRDHUP)
             while all(each.poll() is None for each in agents) and not hangup.poll(1000 * _POLL_SECONDS):

@@ -4,7 +4,6 @@ Each connects to the site, executes its calls on a `Worker`, and exits when the 
 holds tokenized records in memory only, and sends results to no one but the site and the other ranks.
 """
 
-import json
 import multiprocessing.connection
 import os
 import secrets
@@ -33,7 +32,7 @@ from tier_local.plugins.store import find_kind_plugin
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers import wire
-from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.settings import Strategy
 from tier_local.training.task_model import AnyExample
 from tier_local.training.training_state import TrainingState
@@ -42,8 +41,6 @@ if TYPE_CHECKING:
     from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
 
     from tier_local.training.learner import Learner
-
-_CONNECT_SECONDS = 120.0
 
 
 class Worker:
@@ -62,8 +59,7 @@ class Worker:
         self._plan, self._site, self._machine, self._local_rank = plan, site, machine, local_rank
         self._world_size = plan.settings.world_size
         self._timeout = timedelta(seconds=plan.settings.timeout_seconds)
-        is_one_machine = self._world_size == plan.settings.per_machine
-        self._address: str = "127.0.0.1" if is_one_machine else site.getsockname()[0]
+        self._address: str = site.getsockname()[0]
         self._store: TCPStore | None = None
         self._examples: dict[str, list[AnyExample]] = {}
 
@@ -206,13 +202,11 @@ def _describe_error(error: Exception, *, has_examples: bool) -> list[object]:
     return ["failure", str(redact_error("the work", error))]
 
 
-def _serve(plan: WorkerPlan, ticket: dict[str, Any], machine: str, local_rank: int) -> None:
-    address = plan.settings.listen_address, ticket["port"]
+def _serve(plan: WorkerPlan, ticket: Ticket, machine: str, local_rank: int) -> None:
     try:
-        plain = socket.create_connection(address, _CONNECT_SECONDS)
-        site = wire.wrap_socket(plain, ticket["credential"], server_side=False)
+        site = wire.wrap_socket(ticket.connect(), ticket.credential, server_side=False)
     except OSError as error:
-        sys.exit(f"cannot connect to the site at {address}: {error}; check site_address and the firewall")
+        sys.exit(f"no connection to the site: {error}")
     # The site decides how long a worker stays idle, and TCP's keepalive notices if it vanishes.
     site.settimeout(None)
     threading.Thread(target=_exit_on_hangup, args=(site,), daemon=True).start()
@@ -243,7 +237,7 @@ def _exit_on_hangup(site: socket.socket) -> None:
 
 
 def _main(plan: WorkerPlan) -> None:
-    ticket, machine = json.loads(sys.stdin.readline()), secrets.token_hex(8)
+    ticket, machine = Ticket.model_validate_json(sys.stdin.readline()), secrets.token_hex(8)
     # Forking is safe, because torch is not imported yet.
     ranks = [
         multiprocessing.get_context("fork").Process(

@@ -11,6 +11,10 @@ from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
 
 Strategy = Literal["ddp", "fsdp"]
+PLAIN_TRAFFIC_RISK = (
+    "workers on several machines exchange gradients before any noise is added, without encryption or "
+    "authentication, and their sandbox does not restrict their connections"
+)
 _Name = Annotated[str, Field(pattern=r"^\w[\w.,:@-]*$")]
 _CONFIG = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
@@ -53,6 +57,8 @@ class WorkerSettings(BaseModel):
     """The command that is run for each of `hosts`, followed by the host and a shell command."""
     site_address: _Name | None = None
     """This machine's IPv4 address or name in the workers' network. Required with `hosts` or Slurm."""
+    allow_plain_traffic: bool = False
+    """Required for several machines. Whoever can read their network sees gradients without noise."""
     environment: dict[str, str] = {}
     """Environment variables for the workers, such as `CUDA_VISIBLE_DEVICES` or `NCCL_SOCKET_IFNAME`."""
     timeout_seconds: Annotated[int, Field(ge=1)] = 1800
@@ -65,6 +71,11 @@ class WorkerSettings(BaseModel):
             raise ValueError("set either hosts or [workers.slurm], not both")
         if self.is_remote != (self.site_address is not None):
             raise ValueError("set site_address if, and only if, you set hosts or [workers.slurm]")
+        if self.machines > 1 and not self.allow_plain_traffic:
+            raise ValueError(
+                f"{PLAIN_TRAFFIC_RISK}: use one machine, or set allow_plain_traffic = true if you would "
+                "trust their network with patient records"
+            )
         if self.strategy == "fsdp" and self.world_size == 1:
             raise ValueError("fsdp needs at least two workers")
         return self
@@ -75,14 +86,14 @@ class WorkerSettings(BaseModel):
         return bool(self.hosts) or self.slurm is not None
 
     @property
-    def world_size(self) -> int:
-        """The number of workers on all machines together."""
-        return self.per_machine * (self.slurm.nodes if self.slurm else len(self.hosts) or 1)
+    def machines(self) -> int:
+        """The number of machines that run workers."""
+        return self.slurm.nodes if self.slurm else len(self.hosts) or 1
 
     @property
-    def listen_address(self) -> str:
-        """The address on which the site accepts its workers' connections."""
-        return self.site_address or "127.0.0.1"
+    def world_size(self) -> int:
+        """The number of workers on all machines together."""
+        return self.per_machine * self.machines
 
     def check_device(self, device: DeviceSetting, attn_implementation: AttnImplementation | None) -> None:
         """Raise `ValueError` if a site's device settings cannot be combined with these workers."""

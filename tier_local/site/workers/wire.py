@@ -18,6 +18,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from collegium.system.relay import tune_connection
+
 _CHUNK_BYTES = 1 << 20
 _LENGTH_BYTES = 4
 
@@ -50,11 +52,7 @@ def wrap_socket(plain: socket.socket, credential: str, *, server_side: bool) -> 
         file.write(credential.encode())
         context.load_cert_chain(path := f"/proc/self/fd/{file.fileno()}")
         context.load_verify_locations(path)
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # Notice within two minutes that the other machine has vanished.
-    plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6)):
-        plain.setsockopt(socket.IPPROTO_TCP, option, value)
+    tune_connection(plain)
     return context.wrap_socket(plain, server_side=server_side)
 
 

@@ -47,6 +47,7 @@ def make_hospital(
         workers = {
             "site_address": site_address,
             "strategy": strategy,
+            "allow_plain_traffic": slurm.get("nodes", 1) > 1,
             "slurm": {"queue_timeout_seconds": 120} | slurm,
         }
         hospital = make_hospital_with_workers(tmp_path, device, workers)

@@ -11,9 +11,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from collegium.system.sandbox import loopback_ports
 from tier_local.runners.environment import build_federation_environment
 from tier_local.site.workers import wire
-from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
 from tier_local.site.workers.settings import WorkerSettings
 
@@ -64,9 +65,9 @@ def test_array_of_objects_is_refused() -> None:
             wire.receive(ours)
 
 
-@pytest.mark.parametrize("has_token", [True, False])
+@pytest.mark.parametrize(("has_token", "is_own_port"), [(True, True), (False, True), (True, False)])
 def test_supervisor_runs_only_its_own_command_and_only_for_its_site(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_token: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_token: bool, is_own_port: bool
 ) -> None:
     def build_plan(name: str) -> WorkerPlan:
         command = "sh", "-c", f"touch {tmp_path / name}"
@@ -76,14 +77,22 @@ def test_supervisor_runs_only_its_own_command_and_only_for_its_site(
     with serve_launches(build_plan("fixed")) as environment:
         address = environment[LAUNCHER_VARIABLE]
         monkeypatch.setenv(LAUNCHER_VARIABLE, address if has_token else address[:-1] + "x")
-        with launch(build_plan("chosen"), b"{}\n") as output, suppress(ConnectionError):
+        ticket = Ticket(port=loopback_ports()[0] if is_own_port else 5432, credential="")
+        with launch(build_plan("chosen"), ticket) as output, suppress(ConnectionError):
             output.recv(1)
-    assert [file.name for file in tmp_path.iterdir()] == ["fixed"] * has_token
+    assert [file.name for file in tmp_path.iterdir()] == ["fixed"] * (has_token and is_own_port)
 
 
 def test_site_inherits_only_listed_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    listed = {"CUDA_VISIBLE_DEVICES", "https_proxy"}
-    for name in (*listed, "SLURM_JWT", "COLLEGIUM_SOURCE_URL", "NVIDIA_API_KEY", "PATHOLOGY_PASSWORD"):
+    listed = {"CUDA_VISIBLE_DEVICES"}
+    for name in (
+        *listed,
+        "https_proxy",
+        "SLURM_JWT",
+        "COLLEGIUM_SOURCE_URL",
+        "NVIDIA_API_KEY",
+        "PATHOLOGY_PASSWORD",
+    ):
         monkeypatch.setenv(name, "planted")
     environment = build_federation_environment(1, tmp_path)
     assert {name for name, value in environment.items() if value == "planted"} == listed

@@ -28,6 +28,7 @@ def test_examples_get_only_the_access_that_they_need(name: str, workers: int, is
     assert site.worker_plan.settings.world_size == workers
     own, theirs = build_site_profile(site), site.worker_plan.build_sandbox()
     assert (own.gpus, own.nccl, own.unix_sockets) == (is_local, is_local, False)
+    assert (own.loopback_only, theirs.loopback_only) == (True, is_local)
     assert (theirs.gpus, theirs.nccl, theirs.unix_sockets, theirs.read) == (
         True,
         True,
@@ -53,6 +54,17 @@ def test_examples_get_only_the_access_that_they_need(name: str, workers: int, is
 def test_unsupported_settings_are_rejected(settings: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         HospitalSettings.model_validate(REQUIRED | {"device": "cuda"} | settings)
+
+
+@pytest.mark.parametrize(
+    ("one", "several"), [({"hosts": ["a"]}, {"hosts": ["a", "b"]}), ({"slurm": {}}, {"slurm": {"nodes": 2}})]
+)
+def test_several_machines_need_consent_to_plain_traffic(one: dict[str, Any], several: dict[str, Any]) -> None:
+    common = {"site_address": "site", "per_machine": 4}
+    WorkerSettings.model_validate(common | one)
+    WorkerSettings.model_validate(common | several | {"allow_plain_traffic": True})
+    with pytest.raises(ValidationError, match="allow_plain_traffic"):
+        WorkerSettings.model_validate(common | several)
 
 
 def test_unsupported_tasks_are_refused() -> None:
