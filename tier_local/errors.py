@@ -102,7 +102,7 @@ def check_deadline(deadline_unix_s: float) -> None:
         raise DeadlineExceededError("the deadline passed before the job was done")
 
 
-def is_out_of_memory(error: Exception) -> bool:
+def is_out_of_memory(error: BaseException) -> bool:
     """Return whether the exception reports exhausted CPU or GPU memory."""
     return (
         isinstance(error, MemoryError)

@@ -126,6 +126,7 @@ CONFLICTS = (
     Conflict((_F.FSDP, _F.OTHER_MODEL), 'set workers.strategy = "ddp"'),
     Conflict((_F.FSDP, _F.FULL), 'set workers.strategy = "ddp"'),
     Conflict((_F.FSDP, _F.NF4), 'set workers.strategy = "ddp"'),
+    Conflict((_F.FSDP, _F.PRIVACY), 'one record\'s error would stop all ranks; set workers.strategy = "ddp"'),
     Conflict((_F.FLASH_ATTENTION, _F.FSDP), "use sdpa"),
     Conflict((_F.FLASH_ATTENTION, _F.FLOAT32), "use sdpa"),
 )

@@ -295,6 +295,8 @@ def sample_evenly(items: Sequence[_Parsed], limit: int | None) -> Sequence[_Pars
 
 def normalize_patient_id(identifier: str) -> str:
     """Return a patient's identifier without the parts that depend on how it was exported."""
+    # Invisible format characters, such as a byte order mark, come with copied text and joined files.
+    identifier = "".join(each for each in identifier if unicodedata.category(each) != "Cf")
     identifier = unicodedata.normalize("NFKC", identifier).casefold().strip()
     identifier = re.sub(r"^(.*/)?patient/|/_history/[^/]*$", "", identifier).strip()
     identifier = identifier.removeprefix("urn:uuid:").strip()
@@ -302,8 +304,8 @@ def normalize_patient_id(identifier: str) -> str:
         identifier = UUID(identifier).hex
     # Only the groups of an NHS number: elsewhere, 1-23 and 12-3 can be two people.
     identifier = re.sub(r"^([0-9]{3})[ \u2010-]([0-9]{3})[ \u2010-]?([0-9]{4})$", r"\1\2\3", identifier)
-    # Excel drops a number's leading zeros, and pandas appends ".0".
-    number = re.fullmatch(r"([0-9]+)(\.0)?", identifier)
+    # Excel drops a number's leading zeros, pandas appends ".0", and a SQL decimal ".00".
+    number = re.fullmatch(r"([0-9]+)(\.0+)?", identifier)
     return (number[1].lstrip("0") or "0") if number else identifier
 
 

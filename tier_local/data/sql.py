@@ -1,6 +1,7 @@
 """A SQL query as a data source. The database's URL comes from the environment, so no file has a password."""
 
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,15 @@ _READ_ONLY = {
     **dict.fromkeys(("postgresql", "mysql", "mariadb", "oracle"), "SET TRANSACTION READ ONLY"),
 }
 
+_ABOUT_THE_QUERY = re.compile(
+    r"no such (table|column|function)|ambiguous column|incomplete input|attempt to write a readonly"  # SQLite
+    r'|near ".*": syntax error|unrecognized token'
+    r"|syntax error at|(relation|column|function) .* does not exist|permission denied for"  # PostgreSQL
+    r"|cannot execute [A-Z ]+ in a read-only"
+    r"|\((1054|1064|1142|1146), "  # MySQL
+)
+"""The starts of messages that name only parts of the query. Any other may quote a cell."""
+
 
 def run_query(file: Path) -> Iterator[dict[str, Any]]:
     """Run the query in a file, and stream its rows. The transaction is never committed.
@@ -36,8 +46,10 @@ def run_query(file: Path) -> Iterator[dict[str, Any]]:
         raise InvalidInputError(
             f"set {URL_VARIABLE} to a SQLAlchemy URL, such as postgresql+psycopg://reader@host/omop"
         ) from None
+    is_connected = False
     try:
         with engine.connect() as connection:
+            is_connected = True
             if statement := _READ_ONLY.get(engine.dialect.name):
                 connection.exec_driver_sql(statement)
             result = connection.execution_options(stream_results=True, no_parameters=True).exec_driver_sql(
@@ -47,5 +59,11 @@ def run_query(file: Path) -> Iterator[dict[str, Any]]:
                 raise InvalidInputError(f"{file}: two columns have the same name; rename one with AS")
             yield from map(dict, result.mappings())
     except SQLAlchemyError as error:
-        reason = str(error.orig if isinstance(error, DBAPIError) else error).partition("\n")[0]
+        cause = error.orig if isinstance(error, DBAPIError) else error
+        reason = str(cause).partition("\n")[0]
+        if is_connected and isinstance(error, DBAPIError) and not _ABOUT_THE_QUERY.match(reason):
+            raise InvalidInputError(
+                f"{file}: the query failed with {type(cause).__name__}. The database's message may quote a "
+                "record: run the query in the database's own client to see it"
+            ) from None
         raise InvalidInputError(f"{file}: {sanitize_excerpt(reason)}") from None

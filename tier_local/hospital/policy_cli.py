@@ -120,7 +120,7 @@ def _load_rows(folder: Path) -> "tuple[EgressRow, ...]":
 
 
 def _format_row(row: "EgressRow") -> str:
-    from tier_local.site.policy.egress import PrivacyEvent, TrainingEvent, UnmaskingEvent
+    from tier_local.site.policy.egress import PrivacyEvent, RetryEvent, TrainingEvent, UnmaskingEvent
 
     entry = row.entry
     stamp = datetime.fromtimestamp(entry.time_unix_s, tz=UTC).strftime("%Y-%m-%d %H:%M:%S")
@@ -131,6 +131,8 @@ def _format_row(row: "EgressRow") -> str:
     if isinstance(entry, PrivacyEvent):
         total = entry.task_total
         return f"{prefix}  charged {entry.count} × {entry.use}: ε {total.epsilon:.2f} per {total.unit} so far"
+    if isinstance(entry, RetryEvent):
+        return f"{prefix}  retried the work of charge {entry.charge}"
     if isinstance(entry, UnmaskingEvent):
         return f"{prefix}  let the server unmask the sum of {', '.join(entry.cohort)}"
     payloads = ", ".join(

@@ -21,7 +21,7 @@ from contracts.task.defaults import Settings
 from tier_local.data.layout import Layout
 from tier_local.data.records import InvalidRecordError, Message, Record
 from tier_local.data.row_files import RowFile
-from tier_local.errors import InvalidInputError, redact_error
+from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.training.task_model import ExampleT, ModelLoader, ProgressCallback
 
 
@@ -34,6 +34,8 @@ class EncodedDataset(Generic[ExampleT]):
     completion_lengths: list[int]
     """Completion tokens of each record, before truncation; 0 if the model writes no text."""
     too_long: int
+    lacked_memory: bool = False
+    """Whether a record was skipped for lack of memory, so that encoding again may give more examples."""
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset[ExampleT]:
         """Return a copy with only the examples whose flag in `permitted` is true.
@@ -74,7 +76,7 @@ class RecordEncoder(ABC, Generic[ExampleT]):
         Raises:
             InvalidInputError: Only without `on_unusable`: a record is unusable, or all are too long.
         """
-        examples, kept, lengths, too_long = [], [], [], 0
+        examples, kept, lengths, too_long, lacked_memory = [], [], [], 0, False
         for record in records:
             check_cancelled()
             try:
@@ -89,6 +91,7 @@ class RecordEncoder(ABC, Generic[ExampleT]):
                     raise
                 # A task's author chooses the template and the tokenizer, which could fail on a chosen text.
                 on_unusable(str(redact_error("encoding", error)))
+                lacked_memory |= is_out_of_memory(error)
                 continue
             if encoded is None:
                 too_long += 1
@@ -98,7 +101,7 @@ class RecordEncoder(ABC, Generic[ExampleT]):
                 kept.append(record)
         if not examples and on_unusable is None and self.data.max_tokens:
             raise InvalidInputError(f"every record is longer than max_tokens ({self.data.max_tokens})")
-        return EncodedDataset(examples, kept, lengths, too_long)
+        return EncodedDataset(examples, kept, lengths, too_long, lacked_memory)
 
 
 @dataclass(frozen=True)

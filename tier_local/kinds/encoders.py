@@ -87,6 +87,7 @@ class _TextEncoder(ModuleKind[_OptionsT]):
         except Exception as error:  # `tokenizers` raises plain Exception.
             raise InvalidInputError(f"the base model's tokenizer cannot be read: {error}") from error
         self._tokenizer.model_max_length = self.options.max_tokens
+        self._vocab_size = getattr(load_config(self.model_folder), "vocab_size", len(self._tokenizer))
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
@@ -102,6 +103,11 @@ class _TextEncoder(ModuleKind[_OptionsT]):
         """Return the bin of an example's length."""
         return [TOKEN_BINS.assign(example.length)]
 
+    def _synthesize_tokens(self) -> list[int]:
+        length = self.options.max_tokens
+        input_ids: list[int] = self._tokenizer("x " * length, truncation=True, max_length=length).input_ids
+        return input_ids
+
     def _tokenize(self, text: str | list[str]) -> Any:
         if not text:
             raise InvalidRecordError(self.data.inputs[0], "empty")
@@ -114,6 +120,11 @@ class _TextEncoder(ModuleKind[_OptionsT]):
         if len(tokens.input_ids) > self.options.max_tokens:
             reason = f'longer than max_tokens ({self.options.max_tokens}); too_long = "cut" would truncate it'
             raise InvalidRecordError(self.data.inputs[0], reason)
+        if max(tokens.input_ids, default=0) >= self._vocab_size:
+            # On a GPU the lookup would be a fatal CUDA error, which would end the whole job.
+            raise InvalidRecordError(
+                self.data.inputs[0], "the base model has no embedding for one of its tokens"
+            )
         return tokens
 
 
@@ -147,6 +158,10 @@ class _SequenceClassifier(_TextEncoder[_OptionsT], Classifier[_OptionsT]):
         """Return the token ids, and the label's index."""
         (column,) = self.data.inputs
         return self._tokenize(parse_text(column, fields[column])).input_ids, self.parse_label(fields)
+
+    def synthesize(self, label: int) -> tuple[list[int], int]:
+        """Return a text of the greatest length."""
+        return self._synthesize_tokens(), label
 
 
 class TextClassification(_FineTuned[TextOptions], _SequenceClassifier[TextOptions]):
@@ -208,6 +223,11 @@ class TokenClassification(_FineTuned[TagOptions]):
         if max(targets) < 0:
             raise InvalidRecordError(self.data.inputs[0], "empty")
         return tokens.input_ids, targets
+
+    def synthesize(self, label: int) -> tuple[list[int], list[int]]:
+        """Return a text of the greatest length, in which every token has the first tag."""
+        input_ids = self._synthesize_tokens()
+        return input_ids, [0] * len(input_ids)
 
     def build_model(self) -> nn.Module:
         """Return the base model with a new tagging head."""

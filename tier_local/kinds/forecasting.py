@@ -112,6 +112,10 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         """Return the windows without a missing reading, `(W, L, C)`, and their targets, `(W,)`."""
         return _cut_windows(fields, self.data, self.options)
 
+    def synthesize(self, label: int) -> tuple[_Array, _Array]:
+        """Return one window of zeros."""
+        return np.zeros((1, self.options.context_length, len(self.data.columns))), np.zeros(1)
+
     def build_model(self) -> nn.Module:
         """Return a model that starts as the last-value forecast."""
         return Forecaster([self.options.features[column] for column in self.data.columns], self.options)

@@ -109,6 +109,10 @@ class ImageClassification(Classifier[ImageOptions]):
         """Return the pixels from 0 to 1, `(C, H, W)`, and the label's index."""
         return np.atleast_3d(self._read_pixels(fields)).transpose(2, 0, 1) / 255, self.parse_label(fields)
 
+    def synthesize(self, label: int) -> tuple[NDArray[np.float64], int]:
+        """Return a black image."""
+        return np.zeros((self.options.channels, self.options.image_size, self.options.image_size)), label
+
     def build_model(self) -> nn.Module:
         """Return the base model with a new head, or else three convolutional blocks and a linear layer."""
         if self.model_folder is not None:

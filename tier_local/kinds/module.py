@@ -188,6 +188,14 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Return the columns of `collegium predict` for one example's outputs, which may be padded."""
         return {"prediction": outputs.tolist()}
 
+    def synthesize(self, label: int) -> tuple[ArrayLike, ArrayLike] | None:
+        """Return inputs and a target like those of `parse`, but from no record. Make them large.
+
+        A private job hides the errors of records, so a site first tests its model and device on these.
+        `label` is the index of one of the task's labels, or 0 if it has none.
+        """
+        return None
+
     def attach(self, model: nn.Module, adapter: Adapter) -> AttachedAdapter:
         """Select the weights that the task trains."""
         if not isinstance(adapter, FullFineTuning):
@@ -304,6 +312,12 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
                 raise
             raise InvalidRecordError("the record", str(redact_error("parsing", error))) from None
 
+    def build_synthetic_example(self, stratum: int) -> ArrayExample | None:
+        """Convert the result of `synthesize` to an example."""
+        if (arrays := self.synthesize(stratum)) is None:
+            return None
+        return ArrayExample(_to_array(arrays[0]), _to_array(arrays[1]), stratum)
+
     def load_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
     ) -> "ModuleModel":
@@ -383,7 +397,9 @@ class Classifier(ModuleKind[OptionsT]):
 
     def count_labels(self, examples: Sequence[ArrayExample]) -> NDArray[np.int64] | None:
         """Count the targets, or the records' labels where `parse` returns something other than an index."""
-        indices = [each.stratum if each.target.ndim else int(each.target) for each in examples]
+        targets = (each.stratum if each.target.ndim else each.target.item() for each in examples)
+        # Any other target fails in its own loss, and must not make the offsets of all examples fail.
+        indices = np.array([each for each in targets if 0 <= each < len(self.labels)], dtype=np.int64)
         return np.bincount(indices, minlength=len(self.labels))
 
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:

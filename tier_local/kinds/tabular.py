@@ -115,6 +115,10 @@ class _Tabular(ModuleKind[_OptionsT]):
             "features": {name: _fit_feature(name, [row[name] for row in rows]).model_dump() for name in names}
         }
 
+    def synthesize(self, label: int) -> tuple[list[float], float]:
+        """Return a row of zeros."""
+        return [0.0] * len(self._features), label if self.data.labels else 0.0
+
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the ranges or categories of each column."""
         return {

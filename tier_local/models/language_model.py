@@ -218,6 +218,7 @@ class LanguageModel:
         self._output_type: type[Any] | None = None
         self._max_packed_tokens, self._is_packing = 0, True
         self._hidden_size: int = model.config.get_text_config().hidden_size
+        self._vocab_size = len(model.get_input_embeddings().weight)
 
     @property
     def hidden_state_bytes(self) -> int:
@@ -259,6 +260,11 @@ class LanguageModel:
         Returns:
             The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
         """
+        if int(input_ids_BT.max()) >= self._vocab_size:
+            # On a GPU the lookup would be a fatal CUDA error, which no caller could confine to this record.
+            raise InvalidInputError(
+                "the tokenizer produced a token for which the base model has no embedding"
+            )
         packed = self.pack(input_ids_BT)
         if packed is None:
             return self._run_decoder(input_ids=input_ids_BT.clamp(min=0))

@@ -31,14 +31,13 @@ from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.files import list_newest_first
 from tier_local.messages import Request
+from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.results import Update
 from tier_local.site.settings import SiteFile
 from tier_local.training.task_model import AnyExample
 from tier_local.training.training_state import TrainingState
 
 CHECKPOINTS_FOLDER = "checkpoints"
-MAX_FREE_RETRIES = 3
-"""A retry repeats the steps since the last checkpoint, so a server must not get any number of them."""
 MAX_TASKS = 4
 MAX_AGE_S = 7 * 86_400
 _RESERVED_BYTES, _RESERVED_ADAPTERS = 256 << 20, 4
@@ -96,11 +95,14 @@ class RoundCheckpoints:
                 for file in obsolete:
                     file.unlink()
 
-    def begin(self, charge: Callable[[bool], int]) -> None:
+    def begin(self, charge: Callable[[bool], int]) -> bool:
         """Have an inner round's steps charged to the policy's budgets, unless this is a free retry.
 
         Args:
             charge: Called with whether they are already paid for, and returns their number. May refuse.
+
+        Returns:
+            Whether this is a free retry.
         """
         is_paid = False
         # A retry is counted before it is granted, and a receipt written after the charge: a crash overcounts.
@@ -112,6 +114,7 @@ class RoundCheckpoints:
         if not is_paid:
             with self._logging_errors(), locked_folder(self._root):
                 self._write_receipt(steps, retries=0)
+        return is_paid
 
     def load(self, examples: Iterable[AnyExample]) -> TrainingState | Update | None:
         """Return the training state or the result that was saved for this request and examples, if any."""

@@ -133,6 +133,8 @@ def _run_trial_round(
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)
     if training.trainer != BUILTIN_TRAINER:
         return f"evaluation works; the trainer {training.trainer} is installed but was not run"
+    if spec.privacy is not None:
+        learner.run_self_test(parent, with_gradient=True)
     batch = train_examples[:batch_size]
     learner.train(parent, batch, "doctor", 1, lambda *_: None, patients=[[at] for at in range(len(batch))])
     return "a training step and an evaluation succeeded"

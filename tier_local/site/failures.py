@@ -13,22 +13,28 @@ from tier_local.errors import (
     redact_error,
 )
 from tier_local.rules import Rule
-from tier_local.site.policy.budgets import require_replies
-from tier_local.site.policy.egress import Payload, lock_egress_log
+from tier_local.site.policy.budgets import DAY_S, require_replies
+from tier_local.site.policy.egress import EgressEvent, Payload, lock_egress_log, select_events
 from tier_local.site.policy.resources import to_memory_refusal
 from tier_local.site.policy.schema import Policy, read_policy
 from tier_local.site.scope import Scope
 
+MAX_LOGGED_FAILURES_PER_DAY = 100
+"""A server can provoke any number of errors that depend on no record. Beyond this many in 24 hours, they have
+fixed messages, and only the first reply with each message is logged."""
 _WORK_FAILED = "the work failed at the hospital; see its local log for the cause"
 _log = logging.getLogger(__name__)
 
 
-def log_failure(scope: Scope, cause: Exception) -> InnerRoundError:
+def log_failure(scope: Scope, cause: Exception) -> tuple[InnerRoundError, bool]:
     """Log an error locally, and return a version that may be sent, after writing that to the egress log.
 
     A refusal names only its rule. Other errors keep their message only if the policy shares error messages
     and no record was opened. If the egress log is unusable, or the daily limit of replies was reached during
     the work, that refusal is returned instead.
+
+    Returns:
+        The error to send, and whether it got a row in the egress log (see `MAX_LOGGED_FAILURES_PER_DAY`).
     """
     site, error = scope.settings, _translate(cause)
     site.log_locally(error.detail if isinstance(error, PolicyRefusalError) else str(error))
@@ -39,7 +45,7 @@ def log_failure(scope: Scope, cause: Exception) -> InnerRoundError:
     if isinstance(error, PolicyRefusalError):
         if error.rule is Rule.EGRESS_LOG:
             # This refusal cannot be logged. It reveals nothing else.
-            return error
+            return error, False
     elif scope.has_opened_records:
         # One error for all causes: its class or its place in the code could depend on a record.
         error = JobFailedError(_WORK_FAILED)
@@ -49,7 +55,7 @@ def log_failure(scope: Scope, cause: Exception) -> InnerRoundError:
         return _append(scope, policy, error)
     except PolicyRefusalError as refusal:
         site.log_locally(refusal.detail)
-        return refusal
+        return refusal, False
 
 
 def strip_error_details(error: InnerRoundError) -> InnerRoundError:
@@ -80,7 +86,7 @@ def _translate(error: Exception) -> InnerRoundError:
     return to_memory_refusal(error) or redact_error("the work", error)
 
 
-def _append(scope: Scope, policy: Policy | None, error: InnerRoundError) -> InnerRoundError:
+def _append(scope: Scope, policy: Policy | None, error: InnerRoundError) -> tuple[InnerRoundError, bool]:
     # Not `scope.lock_log`: the refusal of a clock that was set back is logged too.
     with lock_egress_log(scope.settings.state_folder) as log:
         now_unix_s = max(int(scope.clock()), log.newest_unix_s)
@@ -91,8 +97,20 @@ def _append(scope: Scope, policy: Policy | None, error: InnerRoundError) -> Inne
             except PolicyRefusalError as refusal:
                 # Concurrent jobs used up the quota, so the outcome of this job must not be revealed.
                 error, is_counted = refusal, False
-        body = {"exit_code": int(error.exit_code), "message": str(error)}
-        payload = Payload.from_json("refusal" if isinstance(error, PolicyRefusalError) else "failure", body)
-        event = scope.build_event(policy, now_unix_s, [payload])
+        recent = [
+            each.payloads[0]
+            for each in select_events(log.rows, EgressEvent)
+            if each.time_unix_s > now_unix_s - DAY_S and each.payloads[0].kind in ("refusal", "failure")
+        ]
+        if not is_counted and len(recent) >= MAX_LOGGED_FAILURES_PER_DAY:
+            error = error if isinstance(error, PolicyRefusalError) else strip_error_details(error)
+            if _describe(error) in recent:
+                return error, False
+        event = scope.build_event(policy, now_unix_s, [_describe(error)])
         log.append(event.model_copy(update={"depends_on_records": is_counted}))
-    return error
+    return error, True
+
+
+def _describe(error: InnerRoundError) -> Payload:
+    body = {"exit_code": int(error.exit_code), "message": str(error)}
+    return Payload.from_json("refusal" if isinstance(error, PolicyRefusalError) else "failure", body)

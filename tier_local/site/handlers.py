@@ -39,8 +39,10 @@ from tier_local.site.policy.resources import require_gpu_permission, select_perm
 from tier_local.site.records import RecordCache
 from tier_local.site.secure_aggregation import PendingResult
 from tier_local.site.settings import SiteFile
+from tier_local.site.statistics import select_countable
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.scoring import StratumSums
 from tier_local.transfers import FileTransport
 
@@ -142,6 +144,8 @@ class _Handlers:
             permit, model, start, permit.records(model.kind, self.cache.records, start), progress
         )
         update = trainer.compute_gradient(self.cache) if training.gradient_averaging else trainer.train()
+        if model.learner is not None:
+            self._log_errors(model.learner.pop_errors())
         if is_swarm:
             swarm = self._join_swarm(request, adapters)
             return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
@@ -159,6 +163,7 @@ class _Handlers:
         sums = permit.mechanism.vote(
             model.kind, model.learner, adapters.distinct, records.selection, progress
         )
+        self._log_errors(model.learner.pop_errors())
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
         vote = results.Vote(
             {
@@ -170,8 +175,16 @@ class _Handlers:
 
     def _count(self) -> results.Counts:
         kind = load_task_kind(self.permit.site, self.permit.spec)
-        records = self.permit.records(kind, RecordCache())
-        return results.Counts(self.permit.mechanism.count(kind, records.selection))
+        records, boundary = self.permit.records(kind, RecordCache()), ErrorBoundary()
+        countable = select_countable(kind, records.selection, boundary)
+        self._log_errors(boundary.pop_causes())
+        return results.Counts(self.permit.mechanism.count(kind, countable))
+
+    def _log_errors(self, causes: Mapping[str, int]) -> None:
+        for cause, count in causes.items():
+            self.permit.site.log_locally(
+                f"skipped the records that cause this error: {cause} ({count} times)"
+            )
 
     def _aggregate(self, request: Aggregate) -> results.Average:
         swarm = self._join_swarm(request, self._load_adapters(request))

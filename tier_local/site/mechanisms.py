@@ -68,7 +68,7 @@ class Mechanism(ABC):
 
     @abstractmethod
     def charge(self) -> None:
-        """Pay for a result that is about to be computed."""
+        """Pay for an attempt to compute a result, before any record is parsed."""
 
     @abstractmethod
     def authorize(
@@ -207,7 +207,7 @@ class _Private(Mechanism):
     def charge(self) -> None:
         policy = self._scope.require_policy()
         with self._scope.lock_log() as (log, now_unix_s):
-            self._open_account(policy, log).charge(self._scope.use, self._cost, now_unix_s)
+            self._open_account(policy, log).charge_attempt(self._scope.use, self._cost, now_unix_s)
 
     def authorize(
         self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
@@ -217,8 +217,7 @@ class _Private(Mechanism):
         account = self._open_account(policy, log)
         charge = account.find_charge(result.result_id)
         if charge is None:
-            # Normally this finds the job's own charge, but a concurrent job may have used that.
-            charge = account.charge(self._scope.use, self._cost, event.time_unix_s)
+            charge = account.charge_release(self._scope.use, self._cost, event.time_unix_s)
         return event.model_copy(update={"charge": charge, "result_id": result.result_id})
 
     def group(self, dataset: Dataset) -> Patients:
@@ -264,6 +263,10 @@ class _Private(Mechanism):
             sizes = list(map(len, patients))
             for column, name in enumerate(adapters):
                 losses_PA[:, column] = average_groups(clip_losses(losses[name]), sizes)
+            # A patient with a record that no adapter can score counts as zero. One that only some cannot
+            # score must count against those, or failing would be a way to win.
+            is_scored_B = np.isfinite(list(losses.values())).any(axis=0)
+            losses_PA = losses_PA[average_groups(np.where(is_scored_B, 0.0, 1.0), sizes) == 0]
         count, sums_A = release_loss_sums(losses_PA, MAX_LOSS_NATS, self._settings)
         empty = StratumSums.zeros(len(self._strata))
         return {

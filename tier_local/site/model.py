@@ -106,11 +106,16 @@ def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: Progr
         if plan is not None:
             site.log_locally(f"waiting for {plan.settings.world_size} workers to start")
             cache.workers = WorkerGroup(plan, limits, progress.report_waiting)
-        cache.learner = create_learner(site, kind, spec, cache.workers or device, progress.report_waiting)
+        cache.learner = create_learner(
+            site, kind, spec, cache.workers or device, progress.report_waiting, catches_errors=True
+        )
         # Raises if the manifest does not fit the model, while the cause can still be reported.
         cache.learner.with_adapter(start)
         # Recompute the limit now that the model file is mapped.
         limit_to_free_memory()
+    if cache.learner is not None and spec.privacy is not None and request.inner_round.number == 1:
+        # Once records are open, a private job hides every error, even one that hits them all.
+        cache.learner.run_self_test(start, with_gradient=request.job.kind == "train")
     return SiteModel(kind, cache.learner, device, cache.workers)
 
 
@@ -120,15 +125,27 @@ def create_learner(
     spec: TaskSpec,
     place: "torch.device | WorkerGroup",
     wait: Callable[[], None],
+    *,
+    catches_errors: bool = False,
 ) -> "AnyLearner":
     """Load a task's model on a device, or in running workers while calling `wait`, which may raise."""
     from tier_local.site.workers.remote_learner import RemoteLearner
     from tier_local.training.learner import Learner
 
     if not isinstance(place, WorkerGroup):
-        return Learner(kind, spec, site.threads, place, site.attn_implementation)
+        return Learner(
+            kind, spec, site.threads, place, site.attn_implementation, catches_errors=catches_errors
+        )
     strategy = (site.workers or WorkerSettings()).strategy
-    return RemoteLearner(place, kind.model_folder, spec, strategy, site.attn_implementation, wait)
+    return RemoteLearner(
+        place,
+        kind.model_folder,
+        spec,
+        strategy,
+        site.attn_implementation,
+        wait,
+        catches_errors=catches_errors,
+    )
 
 
 def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:

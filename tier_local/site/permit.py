@@ -224,7 +224,7 @@ class Permit(_TaskPermit):
     def records(self, kind: AnyKind, cache: RecordCache, start: Tensors | None = None) -> PermittedRecords:
         """Return the records that the request may use, after charging the work to the policy's budgets.
 
-        The charges are on disk when this returns, so they count even if the work fails.
+        The privacy budget is charged before a record is parsed, so the charge counts even if the work fails.
 
         Args:
             kind: Tokenizes the records.
@@ -240,13 +240,9 @@ class Permit(_TaskPermit):
         if isinstance(self.request, Train) and self.spec.training.gradient_averaging:
             selection = self._select_once_per_round(partial(select, self._begin), cache)
         elif isinstance(self.request, Train) and start is not None:
-            self.checkpoints.prepare(start, self._store.read_version())
-            selection = select(lambda records: self.checkpoints.begin(partial(self._begin, records)))
-            saved = self.checkpoints.load(selection.training.examples)
+            selection, saved = self._resume(select, start)
         else:
-            selection = select(self._begin)
-        if not isinstance(saved, results.Update):
-            self.mechanism.charge()
+            selection = select(self._begin_and_charge)
         self._selection = selection
         return PermittedRecords(selection, self._workload.steps, saved)
 
@@ -319,6 +315,31 @@ class Permit(_TaskPermit):
             )
             log.append(event)
         return len(steps)
+
+    def _begin_and_charge(self, records: int) -> None:
+        self._begin(records)
+        self.mechanism.charge()
+
+    def _resume(
+        self, select: Callable[[Callable[[int], object]], Selection], start: Tensors
+    ) -> tuple[Selection, TrainingState | results.Update | None]:
+        """Select the training records, and load what an identical earlier attempt has saved."""
+        checkpoints, saved = self.checkpoints, None
+        checkpoints.prepare(start, self._store.read_version())
+        if self.spec.privacy is None:
+            selection = select(lambda records: checkpoints.begin(partial(self._begin, records)))
+            return selection, checkpoints.load(selection.training.examples)
+
+        def begin(records: int) -> None:
+            nonlocal saved
+            is_free = checkpoints.begin(partial(self._begin, records))
+            # Without the examples: no record may decide whether the server gets an old result or a new one.
+            saved = checkpoints.load(())
+            if not (is_free and isinstance(saved, results.Update)):
+                self.mechanism.charge()
+
+        selection = select(begin)
+        return selection, saved
 
     def _select_once_per_round(self, select: Callable[[], Selection], cache: RecordCache) -> Selection:
         """Read and log the records only for a round's first gradient, and after any change."""
@@ -550,7 +571,9 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
 
 
 def _fail(scope: Scope, error: Exception) -> Released:
-    return _attach_status(scope, encode_failure(log_failure(scope, error)), with_summary=True)
+    public, is_logged = log_failure(scope, error)
+    # The summary takes a row of its own.
+    return _attach_status(scope, encode_failure(public), with_summary=is_logged)
 
 
 def _attach_status(scope: Scope, meta: Meta, *, with_summary: bool) -> Released:

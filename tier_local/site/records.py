@@ -143,8 +143,13 @@ class RecordStore:
         scope.require_policy()
         if use == "test" and not file.exists():
             return ()
-        records = read_records(file, scope.spec.data, on_unusable)
+        records, privacy = read_records(file, scope.spec.data, on_unusable), scope.spec.privacy
         scope.has_opened_records = True
+        if on_unusable is not None and privacy is not None and privacy.unit == "patient":
+            # Before the ledger sees them, which may refuse such records: that would show that one fits.
+            for _ in (record for record in records if record.patient is None):
+                on_unusable("the record names no patient")
+            records = tuple(record for record in records if record.patient is not None)
         with consent.open_ledger(self._site.state_folder) as ledger:
             return ledger.without_withdrawn(records)
 
@@ -157,7 +162,7 @@ class RecordStore:
             check: Called now and then. May raise to stop the work.
             use: `evaluate` reads the held-out records, `train` the training records, and `test` the rest.
         """
-        spec, file, reasons = self._scope.spec, self._get_file(use), list[str]()
+        file, reasons = self._get_file(use), list[str]()
         # Only a rehearsal raises for a record that does not fit the task. A server could otherwise probe,
         # with a task that omits one label, whether any patient has that label.
         strict = self._scope.purpose == "rehearse"
@@ -166,15 +171,14 @@ class RecordStore:
         records = self.read_raw(use, on_unusable)
         if use == "test" and not file.exists():
             return EncodedDataset([], [], [], 0)
-        if not strict and spec.privacy is not None and spec.privacy.unit == "patient":
-            reasons += ["the record names no patient" for record in records if record.patient is None]
-            records = [record for record in records if record.patient is not None]
         if strict and not records:
             # The encoder would misreport an empty list as records that are too long.
             raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
         if file not in cache.encoded or cache.encoded[file][0] != records:
             cache.encoded[file] = records, kind.encode(records, check, on_unusable)
         _, encoded = cache.encoded[file]
+        if encoded.lacked_memory:
+            del cache.encoded[file]
         if reasons:
             first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
             self._site.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")

@@ -19,6 +19,8 @@ from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.settings import WorkerSettings
 
 SITE_LOG_FILE = "site.log"
+MAX_SITE_LOG_BYTES = 16 << 20
+"""A server can cause any number of lines. A larger log replaces `site.log.1`."""
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
 """Environment variable that tells a site's processes which folder holds their `SiteFile`."""
 
@@ -120,7 +122,11 @@ class SiteFile(BaseModel):
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW
         try:
             self.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            descriptor = os.open(self.state_folder / SITE_LOG_FILE, flags, 0o600)
+            if (
+                path := self.state_folder / SITE_LOG_FILE
+            ).exists() and path.stat().st_size > MAX_SITE_LOG_BYTES:
+                path.replace(path.with_name(f"{SITE_LOG_FILE}.1"))
+            descriptor = os.open(path, flags, 0o600)
         except OSError:
             # This must not mask the error that is being logged.
             return

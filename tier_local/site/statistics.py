@@ -2,7 +2,8 @@
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import islice
 
 from contracts.api.statistics import MAX_FEATURES, DatasetStatistics
@@ -12,6 +13,21 @@ from tier_local.kinds.base import AnyKind
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import Selection
+from tier_local.training.error_boundary import ErrorBoundary
+from tier_local.training.task_model import AnyExample
+
+
+def select_countable(kind: AnyKind, selection: Selection, boundary: ErrorBoundary) -> Selection:
+    """Leave out the records for which the kind fails to assign bins."""
+    bins = kind.list_bins()
+
+    def is_countable(example: AnyExample) -> bool:
+        return boundary.attempt("counting", partial(_find_cells, kind, bins, example)) is not None
+
+    training, heldout, test = (
+        part.filter(list(map(is_countable, part.examples))) for part in selection.parts
+    )
+    return Selection(training, heldout, test=test)
 
 
 def compute_statistics(
@@ -60,6 +76,13 @@ def compute_private_statistics(
     return counts.model_copy(update={"patients": counts.records if settings.unit == "patient" else 0})
 
 
+def _find_cells(
+    kind: AnyKind, bins: Mapping[str, Sequence[str]], example: AnyExample
+) -> list[tuple[str, str]]:
+    indices = zip(bins, kind.assign_bins(example), strict=True)
+    return [(feature, bins[feature][index]) for feature, index in indices]
+
+
 def _count_cells(
     kind: AnyKind, strata: Sequence[str], selection: Selection, count: Callable[[Sequence[Record]], int]
 ) -> DatasetStatistics:
@@ -68,8 +91,8 @@ def _count_cells(
     examples = (example for part in selection.parts for example in part.examples)
     for record, example in zip(records, examples, strict=True):
         cells[None, strata[example.stratum]].append(record)
-        for feature, index in zip(bins, kind.assign_bins(example), strict=True):
-            cells[feature, bins[feature][index]].append(record)
+        for cell in _find_cells(kind, bins, example):
+            cells[cell].append(record)
     return DatasetStatistics(
         sites=1,
         records=count(records),

@@ -151,7 +151,9 @@ class Trainer:
         """Write the metrics to the local log, and attach those that the mechanism permits."""
         training, workers, device = self._spec.training, self._model.workers, self._model.device
         if trained is not None and trained.dropped_examples:
-            self._site.log_locally(f"{trained.dropped_examples} examples diverged and were left out of steps")
+            self._site.log_locally(
+                f"{trained.dropped_examples} examples diverged or failed, and were left out of steps"
+            )
         min_records = self._permit.read_policy().min_group_records
         metrics = _build_metrics(self._dataset, trained, training.batch_size, min_records)
         metrics["on_gpu"] = int((workers.device_type if workers else device.type) == "cuda")

@@ -7,7 +7,7 @@ with one example of the same length share a pass, without packing or padding.
 Shapes: B patients in a pass.
 """
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from tier_local.privacy.noise import sample_gaussian
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.task_model import AnyExample, TaskModel
 
@@ -32,11 +33,12 @@ def sum_clipped_gradients(
     clip_norm: float,
     micro_batch_size: int,
     before_pass: Callable[[], None],
+    boundary: ErrorBoundary,
 ) -> int:
     """Set the model's gradients to the sum of the patients' clipped gradients.
 
-    A patient's loss is the mean over their target tokens or examples. A gradient that is not finite counts as
-    zero. Every trainable parameter gets a gradient, even an unused one, which would otherwise show.
+    A patient's loss is the mean over their target tokens or examples. A gradient that fails or is not finite
+    counts as zero. Every trainable parameter gets a gradient, even an unused one, which would otherwise show.
 
     Args:
         model: The model, after `prepare_training`.
@@ -44,18 +46,30 @@ def sum_clipped_gradients(
         clip_norm: The limit on the L2 norm of a patient's gradient, over all parameters together.
         micro_batch_size: The most examples in one pass.
         before_pass: Called before each forward and backward pass. May raise.
+        boundary: Catches the errors in a patient's passes.
 
     Returns:
-        The number of patients whose gradient was not finite.
+        The number of patients who counted as zero.
     """
     parameters = model.adapter.list_trainable()
     totals, dropped = [torch.zeros_like(each) for each in parameters], 0
-    for group in _group_patients(model, patients, micro_batch_size):
-        if len(group) == 1:
-            gradients = _compute_alone(model, group[0], micro_batch_size, before_pass)
+    groups, before_pass = (
+        deque(_group_patients(model, patients, micro_batch_size)),
+        boundary.exempt(before_pass),
+    )
+    while groups:
+        if len(group := groups.popleft()) == 1:
+            compute = partial(_compute_alone, model, group[0], micro_batch_size, before_pass)
         else:
             before_pass()
-            gradients = _compute_together(model, [example for (example,) in group])
+            compute = partial(_compute_together, model, [example for (example,) in group])
+        if (gradients := boundary.attempt("a gradient", compute)) is None:
+            if len(group) == 1:
+                dropped += 1
+            else:
+                # One patient's error must not silence those who shared the pass.
+                groups.extend([patient] for patient in group)
+            continue
         # Row by row, because a float32 norm over millions of values comes out too small.
         row_norms = [torch.linalg.vector_norm(each, dim=-1).reshape(len(group), -1) for each in gradients]
         norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()

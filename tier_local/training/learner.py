@@ -31,6 +31,7 @@ from tier_local.devices import AttnImplementation, select_device
 from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.training import dp_sgd
 from tier_local.training.adapters.attached import to_numpy
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.schedule import compute_learning_rates
@@ -54,6 +55,8 @@ _LENGTH_POOL_BATCHES = 8
 """Number of batches whose shuffled examples are sorted by length together."""
 _MAX_GRADIENT_NORM = 1e15
 """A larger gradient counts as diverged. The sum of 4,096 smaller ones has a finite float32 norm."""
+_MIN_EXAMPLES_OF_A_FAULT = 5
+"""Without noise, an error in this many examples ends the job if no other example worked."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +75,7 @@ class TrainedAdapter:
     records_per_loss: int
     """Distinct records behind the first or the last loss, whichever has fewer."""
     dropped_examples: int
-    """Number of times an example was dropped from a step because its gradient diverged."""
+    """Number of times an example was dropped from a step because its gradient diverged or failed."""
 
 
 class Learner:
@@ -86,6 +89,8 @@ class Learner:
         threads: Number of CPU threads for PyTorch.
         device: The device for the model. Default: the first GPU if there is one, else the CPU.
         attn_implementation: How to compute attention. Default: Transformers' choice.
+        catches_errors: Treat an error in an example's loss or gradient like a value that is not finite,
+            as a site must in a server's job. `pop_errors` reports the causes.
     """
 
     def __init__(
@@ -95,6 +100,8 @@ class Learner:
         threads: int,
         device: torch.device | None = None,
         attn_implementation: AttnImplementation | None = None,
+        *,
+        catches_errors: bool = False,
     ) -> None:
         # cuBLAS is deterministic only with a fixed workspace size, set before its first use.
         os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
@@ -103,6 +110,7 @@ class Learner:
         torch.use_deterministic_algorithms(True)
         self.device = device or select_device("auto")
         self._kind, self._spec = kind, spec
+        self._boundary = ErrorBoundary(is_strict=not catches_errors)
         self.model = self._load(kind, attn_implementation)
         self._adapter = self.model.adapter
         self._weights_S: NDArray[np.float64] = np.ones(0)
@@ -157,6 +165,8 @@ class Learner:
         # An inner round continues the batch order of the one before, so an epoch uses each example once.
         batches = list(islice(infinite_batches(rows, training.batch_size, seed), steps.start, steps.stop))
         trained = optimize(lambda index, check: self._backward_and_clip(batches[index], check))
+        if trained.dropped_examples == sum(map(len, batches)):
+            self._expose_fault(list(chain(*batches)), lambda one: self.model.backward(one, np.zeros(1)))
         quarter = max(1, len(steps) // 4)
         distinct = (len(set(chain(*part))) for part in (batches[:quarter], batches[-quarter:]))
         return replace(trained, records_per_loss=min(distinct))
@@ -184,6 +194,8 @@ class Learner:
         self._adapter.load(adapter)
         rows = self._prepare(examples, batch, self._spec.training.count_steps(len(examples)))
         loss_nats, tokens, dropped = self._backward(rows, partial(progress, 0, 1))
+        if dropped == len(rows):
+            self._expose_fault(rows, lambda one: self.model.backward(one, np.zeros(1)))
         self._adapter.module.eval()
         gradient = {}
         for name, parameter in self._adapter.parameters.items():
@@ -221,7 +233,7 @@ class Learner:
         """
         strata_B = np.array([example.stratum for example in examples])
         is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)
-        sums = {}
+        sums: dict[str, StratumSums] = {}
         for name, losses_B in self.evaluate_per_example(adapters, examples, progress).items():
             # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
             if suspects := np.flatnonzero(~np.isfinite(losses_B)).tolist():
@@ -232,6 +244,8 @@ class Learner:
                     separately=True,
                 )
                 losses_B[suspects] = retried[name]
+            if not sums and np.isnan(losses_B).all():
+                self._expose_fault(examples, partial(self._evaluate_unguarded, adapters[name]))
             sums[name] = StratumSums.from_losses(
                 losses_B, strata_B, is_pooled_B, len(get_strata(self._spec.data))
             )
@@ -253,7 +267,54 @@ class Learner:
             progress: Called between batches.
             separately: Never put two examples into one batch.
         """
-        return self.model.evaluate(adapters, examples, progress, separately=separately)
+        progress = self._boundary.exempt(progress)
+        evaluate = partial(self.model.evaluate, adapters, examples, progress, separately=separately)
+        if (losses := self._boundary.attempt("a loss", evaluate)) is not None:
+            return losses
+
+        def bisect(adapter: Tensors | None, part: Sequence[AnyExample]) -> NDArray[np.float64]:
+            progress(0, len(examples))
+            evaluate = partial(
+                self.model.evaluate,
+                {"model": adapter},
+                part,
+                lambda *_: progress(0, len(examples)),
+                separately=separately,
+            )
+            if (losses := self._boundary.attempt("a loss", evaluate)) is not None:
+                return losses["model"]
+            if not (middle := len(part) // 2):
+                return np.full(1, np.nan)
+            return np.concatenate([bisect(adapter, part[:middle]), bisect(adapter, part[middle:])])
+
+        return {name: bisect(adapter, examples) for name, adapter in adapters.items()}
+
+    def run_self_test(self, adapter: Tensors, *, with_gradient: bool) -> None:
+        """Raise the error of a model or device that fails on synthetic examples, and so would on all records.
+
+        Args:
+            adapter: The adapter to test.
+            with_gradient: Test training instead of evaluation.
+        """
+
+        def run(stratum: int) -> bool:
+            if (example := self._kind.build_synthetic_example(stratum)) is None:
+                return True
+            if with_gradient:
+                self._adapter.load(adapter)
+                self.model.backward(self.model.prepare_training([example], [0], 0), np.ones(1))
+                self._adapter.module.eval().zero_grad(set_to_none=True)
+            else:
+                self._evaluate_unguarded(adapter, [example])
+            return True
+
+        # A model that fails on one label can still learn from the others.
+        if not ErrorBoundary().attempt("the self-test", partial(run, 0)):
+            run(len(get_strata(self._spec.data)) - 1)
+
+    def pop_errors(self) -> dict[str, int]:
+        """Return how often each error was caught since the last call. The texts quote no record."""
+        return self._boundary.pop_causes()
 
     def with_training(self, training: Training) -> Self:
         """Return a learner for the same loaded model with another batch size, learning rate or schedule."""
@@ -341,6 +402,7 @@ class Learner:
             training.max_grad_norm,
             training.micro_batch_size or training.batch_size,
             before_pass,
+            self._boundary,
         )
         if adds_noise:
             dp_sgd.add_noise(
@@ -393,7 +455,12 @@ class Learner:
         for start in range(0, len(examples), micro_batch_size):
             check_cancelled()
             rows = examples[start : start + micro_batch_size]
-            losses.append(self.model.backward(rows, self._weigh(rows) * loss_scale / step_tokens))
+            backward = partial(self.model.backward, rows, self._weigh(rows) * loss_scale / step_tokens)
+            if (losses_B := self._boundary.attempt("a gradient", backward)) is None:
+                # NaN reaches all ranks with the sum of the gradients, so they look for the cause together.
+                parameter = self._adapter.list_trainable()[0]
+                parameter.grad, losses_B = torch.full_like(parameter, np.nan), np.full(len(rows), np.nan)
+            losses.append(losses_B)
         return np.concatenate(losses)
 
     def _recompute_without_diverging(
@@ -414,6 +481,16 @@ class Learner:
         for total, parameter in zip(totals, parameters, strict=True):
             parameter.grad = total
         return losses_B
+
+    def _expose_fault(
+        self, dropped: Sequence[AnyExample], work: Callable[[Sequence[AnyExample]], object]
+    ) -> None:
+        """After every example was dropped, repeat one so that its error ends the job. No record caused it."""
+        if not self._boundary.is_strict and len(set(dropped)) >= _MIN_EXAMPLES_OF_A_FAULT:
+            work(dropped[:1])
+
+    def _evaluate_unguarded(self, adapter: Tensors | None, examples: Sequence[AnyExample]) -> None:
+        self.model.evaluate({"model": adapter}, examples, lambda *_: None, separately=True)
 
     def _weigh(self, examples: Sequence[AnyExample]) -> NDArray[np.float64]:
         return self._weights_S[[example.stratum for example in examples]]

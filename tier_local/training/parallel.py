@@ -21,7 +21,9 @@ from numpy.typing import NDArray
 from torch import Tensor, distributed
 
 from contracts.adapter.manifest import Tensors
+from contracts.task.compatibility import Feature, find_conflict
 from tier_local.devices import AttnImplementation
+from tier_local.errors import InvalidInputError
 from tier_local.privacy.noise import Patients
 from tier_local.training.learner import Learner
 from tier_local.training.task_model import (
@@ -90,19 +92,11 @@ class ReplicatedLearner(Learner):
     ) -> tuple[float, int, int]:
         # Each rank samples and clips its own patients, so the ranks share no secret. Noise is added once.
         rank, ranks = distributed.get_rank(), distributed.get_world_size()
-        with self._uneven_backward_passes(rows[:1], before_pass) as announce:
-            loss_nats, tokens, dropped = super()._backward_privately(
-                rows, patients[rank::ranks], announce, adds_noise=adds_noise and rank == 0
-            )
+        loss_nats, tokens, dropped = super()._backward_privately(
+            rows, patients[rank::ranks], before_pass, adds_noise=adds_noise and rank == 0
+        )
         self._sum_gradients()
         return loss_nats, tokens, int(self._sum_over_ranks(np.array([float(dropped)]))[0])
-
-    @contextmanager
-    def _uneven_backward_passes(
-        self, filler: Sequence[AnyExample], before_pass: Callable[[], None]
-    ) -> Iterator[Callable[[], None]]:
-        """Let the ranks run different numbers of training passes; yield the function to call before each."""
-        yield before_pass
 
     def _count_padding_passes(self, own: int, total: int) -> int:
         """Return how many micro-batches of weight zero this rank must add to keep in step with the others."""
@@ -143,35 +137,22 @@ class ReplicatedLearner(Learner):
 class ShardedLearner(ReplicatedLearner):
     """One rank's `Learner` under FSDP, which keeps only a shard of each frozen transformer block.
 
-    A rank that has run out of examples runs passes whose results it discards.
+    A rank that has run out of examples runs passes whose results it discards. It catches no errors, because
+    the other ranks would wait for the rest of an abandoned pass, and so it cannot serve a private task.
     """
 
     def _load(
         self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None
     ) -> ShardedModel[Any]:
+        if conflict := find_conflict(self._spec.features | {Feature.FSDP: True}):
+            raise InvalidInputError(str(conflict))
+        self._boundary.is_strict = True
         self._sharded = kind.load_sharded_model(self._spec, self.device, attn_implementation)
         return self._sharded
 
     def _count_padding_passes(self, own: int, total: int) -> int:
         size = self._spec.training.micro_batch_size or total
         return ceil(ceil(total / distributed.get_world_size()) / size) - ceil(own / size)
-
-    @contextmanager
-    def _uneven_backward_passes(
-        self, filler: Sequence[AnyExample], before_pass: Callable[[], None]
-    ) -> Iterator[Callable[[], None]]:
-        def announce() -> None:
-            before_pass()
-            self._sum_over_ranks(np.ones(1))
-
-        yield announce
-        # Set the gradients aside: even at weight zero, the filler could turn them into NaN.
-        gradients = {each: each.grad for each in self._adapter.list_trainable()}
-        self._adapter.module.zero_grad(set_to_none=True)
-        while self._sum_over_ranks(np.zeros(1)).any():
-            self.model.backward(filler, np.zeros(1))
-        for parameter, gradient in gradients.items():
-            parameter.grad = gradient
 
     @contextmanager
     def _uneven_forward_passes(self) -> Iterator[None]:

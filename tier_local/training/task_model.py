@@ -128,6 +128,10 @@ class ModelLoader(ABC, Generic[ExampleT]):
             return None
         return np.bincount([each.stratum for each in examples], minlength=len(self.data.labels))
 
+    def build_synthetic_example(self, stratum: int) -> ExampleT | None:
+        """Return an example from no record, as large as the task allows; None skips a site's self-test."""
+        return None
+
     @abstractmethod
     def load_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None

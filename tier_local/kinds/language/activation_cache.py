@@ -13,6 +13,7 @@ Shapes: B batch size, T sequence length, H hidden size.
 
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 import numpy as np
 import torch
@@ -77,7 +78,7 @@ class ActivationCache:
         """
         if groups is None:
             return self._run_upper(rows, self._lookup(rows))
-        return self._run_upper(rows, [self._lookup(groups[row])[groups[row].index(row)] for row in rows])
+        return self._run_upper(rows, [self._lookup_row(row, groups[row]) for row in rows])
 
     @torch.no_grad()
     def is_exact(self) -> bool:
@@ -89,6 +90,12 @@ class ActivationCache:
             # This architecture passes more than hidden states between its blocks.
             return False
         return torch.equal(split_BTH, self._model.hidden_states(self._input_ids(rows)))
+
+    def _lookup_row(self, row: Example, group: Sequence[Example]) -> Tensor:
+        # Another member's error must not become this row's. Its own error recurs below.
+        with suppress(Exception):
+            return self._lookup(group)[group.index(row)]
+        return self._lookup([row])[0]
 
     def _lookup(self, group: Sequence[Example]) -> list[Tensor]:
         key = tuple(row.input_ids.tobytes() for row in group)

@@ -33,7 +33,7 @@ from contracts.task.data import (
     require_language_data,
     uses_reasoning,
 )
-from tier_local.data.records import Message, Record
+from tier_local.data.records import MAX_RECORD_BYTES, Message, Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import RecordEncoder
 from tier_local.kinds.language.chat_templates import get_chat_template, has_reasoning_markup, split_reasoning
@@ -53,6 +53,8 @@ _PLACEHOLDER = "\ufdd1"
 """Stands for a completion, to find where the template puts it."""
 _PROBE = "x"
 _IGNORE_INDEX = -100
+_MAX_TEXT_CHARACTERS = 2 * MAX_RECORD_BYTES
+"""A tokenizer that runs out of memory aborts the process, so a template must not inflate a record."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -170,7 +172,18 @@ class Encoder(RecordEncoder[Example]):
     def encode_record(self, record: Record) -> tuple[Example, int] | None:
         """Tokenize a record, truncating or skipping one that is longer than the task's `max_tokens`."""
         example = self.truncate(record, full := self.encode_untruncated(record))
-        return None if example is None else (example, int(full.loss_mask.sum()))
+        if example is None:
+            return None
+        if not (example.length if self.label_token_ids else example.loss_mask[1:].any()):
+            # It would have no loss, and so shift those of the other examples in its batch.
+            raise InvalidInputError("the base model's chat template or tokenizer drops the record's text")
+        return example, int(full.loss_mask.sum())
+
+    def build_synthetic_example(self, stratum: int) -> Example:
+        """Return an example of the greatest length that repeats one token."""
+        length = max(1, self.data.max_tokens - max(map(len, self.label_token_ids), default=0))
+        input_ids = np.full(length, self._tokenize(_PROBE)[0][-1], dtype=np.int32)
+        return Example(input_ids, (np.arange(length) > 0) & (not self.label_token_ids), stratum)
 
     def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
         """Tokenize `messages` followed by the generation prompt; return int32 ids of shape `(T,)`.
@@ -387,6 +400,8 @@ class Encoder(RecordEncoder[Example]):
 
     def _tokenize(self, text: str) -> tuple[NDArray[np.int32], NDArray[np.int64], NDArray[np.int64]]:
         """Return the token ids with their start and end character offsets, each of shape `(T,)`."""
+        if len(text) > _MAX_TEXT_CHARACTERS:
+            raise InvalidInputError("the base model's chat template makes the record far too long")
         tokens, starts, ends, index = [], [], [], 0
         for segment in text.split(_SPLIT_MARKER):
             encoding = self._tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)

@@ -121,6 +121,10 @@ class CausalLm(TaskKind[Example]):
         """Apply the chat template, tokenize, and build the loss mask."""
         return self.encoder.encode_record(record)
 
+    def build_synthetic_example(self, stratum: int) -> Example:
+        """Return an example of `max_tokens` tokens."""
+        return self.encoder.build_synthetic_example(stratum)
+
     def load_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
     ) -> CausalLmModel:

@@ -14,6 +14,8 @@ from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent,
 from tier_local.site.policy.schema import Policy
 
 DAY_S = 86_400
+MAX_FREE_RETRIES = 3
+"""Retries that a charge of steps or of privacy covers. Each takes time, which the server can measure."""
 
 
 def count_steps_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:

@@ -34,7 +34,7 @@ KEY_FILE = "records.key"
 _KEY_BYTES = 32
 _HASH_BYTES = 16
 _LOCK_TIMEOUT_S = 60.0
-_PATIENT_HASH_VERSION = 1
+_PATIENT_HASH_VERSION = 2
 """Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);

@@ -121,6 +121,14 @@ class PrivacyEvent(_Entry):
     """Of all data sets together. Both totals include this charge."""
 
 
+class RetryEvent(_Entry):
+    """Log entry for a job that took over a charge under which nothing was released."""
+
+    kind: Literal["retry"] = "retry"
+    charge: SafeInteger
+    """The `PrivacyEvent` that it took over: 1 for the log's first, and so on."""
+
+
 class UnmaskingEvent(_Entry):
     """Log entry for a sum that the site let the server unmask. `parent_digest` is the starting adapter's."""
 
@@ -131,7 +139,7 @@ class UnmaskingEvent(_Entry):
     """The numbers of records by which the cohort was weighted."""
 
 
-Entry = TrainingEvent | EgressEvent | PrivacyEvent | UnmaskingEvent
+Entry = TrainingEvent | EgressEvent | PrivacyEvent | RetryEvent | UnmaskingEvent
 _Event = TypeVar("_Event", bound=_Entry)
 
 

@@ -2,9 +2,10 @@
 
 The total spans all data sets, because a site cannot tell that two identifiers belong to different people.
 
-A charge is on disk before the work starts, and pays for one release, whose row names it. Work that is killed
-has released nothing, so the next attempt takes over its charge and draws fresh noise. Only the label counts
-are kept, for which the first charge for training pays.
+A charge is on disk before a record is parsed, and pays for one release, whose row names it. Work that is
+killed has released nothing, so the next attempt takes over its charge and draws fresh noise. Only the label
+counts are kept, for which the first charge for training pays. The server can time every attempt, so a charge
+covers only `MAX_FREE_RETRIES` further ones.
 
 A backup lacks all later charges. It therefore contains `RESTORED_FILE`, which stops private tasks until
 `recover_from_state` or `assume_spent` has brought the budget up to date.
@@ -28,7 +29,15 @@ from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import DEFAULT_DATASET
-from tier_local.site.policy.egress import EgressEvent, EgressLog, EgressRow, PrivacyEvent, select_events
+from tier_local.site.policy.budgets import MAX_FREE_RETRIES
+from tier_local.site.policy.egress import (
+    EgressEvent,
+    EgressLog,
+    EgressRow,
+    PrivacyEvent,
+    RetryEvent,
+    select_events,
+)
 from tier_local.site.policy.schema import Policy
 
 RESTORED_FILE = "restored-from-backup"
@@ -85,21 +94,36 @@ class TaskAccount:
 
         Training also needs room for the rest of the task, which is worth little if it stops halfway.
         """
-        usage = self._add(self.released, use, count)
+        spent = _list_used_charges(self.log.rows) | _list_worn_charges(self.log.rows)
+        usage = _sum_usage(event for number, event in self._charges.items() if number in spent)
+        usage = self._add(usage, use, count)
         self._check_total(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
 
-    def charge(self, use: JobKind, count: int, now_unix_s: int) -> int:
-        """Return the number of an unused charge for this work, and append one if there is none.
+    def charge_attempt(self, use: JobKind, count: int, now_unix_s: int) -> None:
+        """Log an attempt at this work: as a retry under an unused charge, or else with a new charge.
 
         Raises:
             PolicyRefusalError: The budget of the task or the hospital does not suffice.
         """
-        used = _list_used_charges(self.log.rows)
-        for number, event in self._charges.items():
-            if number not in used and (event.use, event.count, event.dataset) == (use, count, self._dataset):
-                return number
-        self._check_total(self._add(_sum_usage(self._charges.values()), use, count))
-        return self._append(use, count, now_unix_s)
+        worn = _list_worn_charges(self.log.rows)
+        if (
+            number := next((each for each in self._list_unused(use, count) if each not in worn), None)
+        ) is None:
+            self._charge_anew(use, count, now_unix_s)
+            return
+        event = RetryEvent(
+            time_unix_s=now_unix_s,
+            task_digest=self.task_digest,
+            parent_digest=ZERO_DIGEST,
+            policy_digest=self.policy.digest,
+            charge=number,
+        )
+        self.log.append(event)
+
+    def charge_release(self, use: JobKind, count: int, now_unix_s: int) -> int:
+        """Return the number of the oldest unused charge for this work. Raises as `charge_attempt` does."""
+        # Normally there is the job's own charge, but a concurrent job may have used that.
+        return next(iter(self._list_unused(use, count)), None) or self._charge_anew(use, count, now_unix_s)
 
     def find_charge(self, result_id: str) -> int | None:
         """Return the charge under which this result was sent before, if it was.
@@ -124,6 +148,18 @@ class TaskAccount:
         charges = _list_charges(self.log.rows)
         return {number: event for number, event in charges.items() if event.task_digest == self.task_digest}
 
+    def _list_unused(self, use: JobKind, count: int) -> list[int]:
+        used, work = _list_used_charges(self.log.rows), (use, count, self._dataset)
+        return [
+            number
+            for number, event in self._charges.items()
+            if number not in used and (event.use, event.count, event.dataset) == work
+        ]
+
+    def _charge_anew(self, use: JobKind, count: int, now_unix_s: int) -> int:
+        self._check_total(self._add(_sum_usage(self._charges.values()), use, count))
+        return self._append(use, count, now_unix_s)
+
     def _add(self, usage: Usage, use: JobKind, count: int) -> Usage:
         total, limit = getattr(usage, use) + count, getattr(Usage.from_limits(self.settings), use)
         if total > limit:
@@ -144,7 +180,9 @@ class TaskAccount:
 
     def _compute_total(self, usage: Usage) -> Privacy:
         events = select_events(self.log.rows, PrivacyEvent)
-        settings = {each.task_digest: each.settings for each in events} | {self.task_digest: self.settings}
+        # Those of a task's first charge, so that no later row can make what it has spent look cheaper.
+        settings = {each.task_digest: each.settings for each in reversed(events)}
+        settings[self.task_digest] = self.settings
         usages = {task: _sum_usage(each for each in events if each.task_digest == task) for task in settings}
         usages[self.task_digest] = usage
         delta = (self.policy.privacy or self.settings).delta
@@ -179,10 +217,11 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
     """Summarize the budget from the totals in an egress log's rows, without loading an accountant."""
     events, tasks = select_events(rows, PrivacyEvent), []
     for digest, latest in {each.task_digest: each for each in events}.items():
-        usage = _sum_usage(each for each in events if each.task_digest == digest)
+        own = [each for each in events if each.task_digest == digest]
+        usage = _sum_usage(own)
         tasks.append(
             TaskBudget(
-                **dict(latest.task_total),
+                **dict(_select_highest([each.task_total for each in own])),
                 digest=digest,
                 dataset=latest.dataset,
                 max_epsilon=latest.settings.epsilon,
@@ -191,10 +230,10 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
             )
         )
     limit = policy.privacy.max_total_epsilon if policy.privacy else None
-    sent = select_events(rows, EgressEvent)
+    sent, totals = select_events(rows, EgressEvent), [each.dataset_total for each in events]
     return BudgetReport(
         tasks=tasks,
-        total=HospitalBudget(**dict(events[-1].dataset_total), max_epsilon=limit) if events else None,
+        total=HospitalBudget(**dict(_select_highest(totals)), max_epsilon=limit) if events else None,
         unprotected_releases=sum(not each.charge and each.payloads[0].kind in _RESULT_KINDS for each in sent),
         needs_recovery=needs_recovery,
     )
@@ -251,6 +290,17 @@ def _list_used_charges(rows: Sequence[EgressRow]) -> set[int | None]:
     exhausted = {event.task_digest for event in charges.values() if event.is_assumed}
     released = {each.charge for each in select_events(rows, EgressEvent)}
     return released | {number for number, event in charges.items() if event.task_digest in exhausted}
+
+
+def _list_worn_charges(rows: Sequence[EgressRow]) -> set[int]:
+    """Return the charges that cover no further retry."""
+    retries = Counter(each.charge for each in select_events(rows, RetryEvent))
+    return {number for number, count in retries.items() if count >= MAX_FREE_RETRIES}
+
+
+def _select_highest(totals: Sequence[Privacy]) -> Privacy:
+    """Return the newest total with the highest ε of all, so that no appended row can lower it."""
+    return totals[-1].model_copy(update={"epsilon": max(each.epsilon for each in totals)})
 
 
 def _sum_usage(events: Iterable[PrivacyEvent]) -> Usage:

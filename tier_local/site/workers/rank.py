@@ -131,6 +131,7 @@ class Worker:
         spec: str,
         strategy: Strategy,
         attn_implementation: AttnImplementation | None,
+        catches_errors: bool,
     ) -> None:
         """Load the base model in `folder` for the task whose JSON is `spec`."""
         from tier_local.training.learner import Learner
@@ -143,11 +144,26 @@ class Worker:
         parallel = ShardedLearner if strategy == "fsdp" else ReplicatedLearner
         learner: type[Learner] = parallel if self._world_size > 1 else Learner
         self._kind = load_kind(task.data, path, find_kind_plugin(task, self._plan.model_cache))
-        self._learner = learner(self._kind, task, self._plan.threads, self._device, attn_implementation)
+        self._learner = learner(
+            self._kind,
+            task,
+            self._plan.threads,
+            self._device,
+            attn_implementation,
+            catches_errors=catches_errors,
+        )
 
     def with_adapter(self, tensors: Tensors) -> None:
         """Load an adapter, which raises `InvalidInputError` if it does not fit the model."""
         self._learner.with_adapter(tensors)
+
+    def run_self_test(self, adapter: Tensors, with_gradient: bool) -> None:
+        """Run `Learner.run_self_test` on this rank's device."""
+        self._learner.run_self_test(adapter, with_gradient=with_gradient)
+
+    def pop_errors(self) -> dict[str, int]:
+        """Return the errors that this rank has caught since the last call."""
+        return self._learner.pop_errors()
 
     def set_examples(self, method: str, examples: list[dict[str, Any]]) -> None:
         """Replace the tokenized records that one of the methods below works on."""

@@ -1,5 +1,6 @@
 """A stand-in for `Learner` in a site's process, which forwards each call to the site's workers."""
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,7 @@ class RemoteLearner:
         strategy: Whether to replicate or to shard the model.
         attn_implementation: How to compute attention, or None for Transformers' choice.
         check_cancelled: Called while the model loads. May raise.
+        catches_errors: See `Learner`.
     """
 
     def __init__(
@@ -43,6 +45,8 @@ class RemoteLearner:
         strategy: Strategy,
         attn_implementation: AttnImplementation | None,
         check_cancelled: Callable[[], None],
+        *,
+        catches_errors: bool = False,
     ) -> None:
         self._group, self._training = group, spec.training
         self._examples: dict[str, list[AnyExample]] = {}
@@ -51,12 +55,21 @@ class RemoteLearner:
             "spec": spec.canonical_bytes().decode(),
             "strategy": strategy,
             "attn_implementation": attn_implementation,
+            "catches_errors": catches_errors,
         }
         group.call("load", arguments, check_cancelled)
 
     def with_adapter(self, tensors: Tensors) -> None:
         """Load an adapter in the workers, which raises `InvalidInputError` if it does not fit the model."""
         self._group.call("with_adapter", {"tensors": tensors}, lambda: None)
+
+    def run_self_test(self, adapter: Tensors, *, with_gradient: bool) -> None:
+        """Run `Learner.run_self_test` in every worker."""
+        self._group.call("run_self_test", {"adapter": adapter, "with_gradient": with_gradient}, lambda: None)
+
+    def pop_errors(self) -> dict[str, int]:
+        """Return how often the workers have caught each error since the last call."""
+        return dict(sum(map(Counter, self._group.call("pop_errors", {}, lambda: None)), Counter[str]()))
 
     def train(
         self,

@@ -124,7 +124,7 @@ def test_planted_symlink_is_not_followed(client: TestClient, home: Path, name: s
 def test_privacy_budget_shows_epsilon_and_unit(client: TestClient, home: Path) -> None:
     settings, policy = DifferentialPrivacy(**PRIVACY), read_policy(home / "policy/policy.json")
     with lock_egress_log(home / "state") as log:
-        TaskAccount(log, policy, policy.digest, settings).charge("train", 10, 1)
+        TaskAccount(log, policy, policy.digest, settings).charge_attempt("train", 10, 1)
     (task,) = client.get("/v1/privacy").json()["tasks"]
     assert (round(task["epsilon"]), task["unit"], task["steps_left"]) == (4, "record", 20)
     assert client.get("/v1/egress").json()["items"][0]["entry"]["kind"] == "privacy"

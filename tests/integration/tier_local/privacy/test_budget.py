@@ -15,13 +15,12 @@ from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
-from tier_local.data.records import Record
 from tier_local.hospital.operations import Hospital
-from tier_local.kinds.module import ModuleKind
 from tier_local.messages import UpdateReply
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import delete_checkpoints
-from tier_local.site.policy.egress import EgressEvent, read_rows
+from tier_local.site.policy.budgets import MAX_FREE_RETRIES
+from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, lock_egress_log, read_rows, select_events
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -100,6 +99,62 @@ def test_the_charge_comes_first_and_outlasts_a_failure(
     assert [work_anew(site, task) for _ in range(3)] == [None, None, Rule.PRIVACY_BUDGET]
 
 
+@pytest.mark.parametrize("kind", ["train", "evaluate", "statistics"])
+def test_the_charge_is_logged_before_a_record_is_parsed(
+    site: Site, task: DraftedTask, kind: JobKind, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_local.site.records.read_records", lambda *_: [][0])
+    assert "failure" in site.request(task, kind)
+    assert site.hospital.read_privacy_budget().total.epsilon > 0
+
+
+def test_attempts_that_release_nothing_use_up_the_budget(
+    site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts = []
+    monkeypatch.setattr(Learner, "evaluate_per_example", lambda *_, **__: attempts.append(1) or [][0])
+    rules = [decode_refusal_rule(site.request(task, "evaluate")) for _ in range(14)]
+    assert len(attempts) == task.spec.privacy.max_votes * (1 + MAX_FREE_RETRIES) == 12
+    assert rules == [None] * 12 + [Rule.PRIVACY_BUDGET] * 2
+
+
+def test_a_few_replays_are_free_but_not_any_number(site: Site, task: DraftedTask) -> None:
+    steps_left = []
+    for _ in range(2 + MAX_FREE_RETRIES):
+        decode_success(site.request(task, "train"))
+        steps_left.append(site.hospital.read_privacy_budget().tasks[0].steps_left)
+    assert steps_left == [10] * (1 + MAX_FREE_RETRIES) + [0]
+    # The next round takes over that charge.
+    assert [work_anew(site, task), work_anew(site, task)] == [None, Rule.PRIVACY_BUDGET]
+
+
+def test_an_appended_row_cannot_make_spent_budget_cheaper(site: Site, task: DraftedTask) -> None:
+    site.hospital.change_policy({"privacy": LIMITS | {"max_total_epsilon": 7}}, None)
+    assert [work_anew(site, task), work_anew(site, task)] == [None, None]
+    spent = site.hospital.read_privacy_budget().total.epsilon
+    with lock_egress_log(site.home / "state") as log:
+        last = select_events(log.rows, PrivacyEvent)[-1]
+        tiny = last.task_total.model_copy(update={"epsilon": 0.01})
+        settings = last.settings.model_copy(update={"noise_multiplier": 1000.0})
+        changes = {"count": 0, "settings": settings, "task_total": tiny, "dataset_total": tiny}
+        log.append(last.model_copy(update=changes))
+    assert site.hospital.read_privacy_budget().total.epsilon == spent
+    assert work_anew(site, approve_variant(site, task, name="other")) is Rule.PRIVACY_BUDGET
+
+
+def test_refused_requests_cannot_fill_the_egress_log(
+    site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_local.site.failures.MAX_LOGGED_FAILURES_PER_DAY", 3)
+    site.hospital.set_paused(True)
+    assert {work_anew(site, task) for _ in range(6)} == {Rule.KILL_SWITCH}
+    assert len(read_rows(site.home / "state")) == 3
+    site.hospital.set_paused(False)
+    site.hospital.revoke_task(task.spec.digest)
+    assert {work_anew(site, task) for _ in range(3)} == {Rule.TASKS}
+    assert len(read_rows(site.home / "state")) == 4
+
+
 def test_concurrent_jobs_cannot_share_a_charge(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -124,28 +179,6 @@ def test_tasks_share_one_budget_whatever_their_data_sets(site: Site, task: Draft
     site.hospital.change_policy({"privacy": LIMITS}, None)
     assert work_anew(site, other) is None
     assert site.hospital.read_privacy_budget().total.epsilon > before
-
-
-class Panic(BaseException):
-    """Like the exception of a Rust library, such as `tokenizers`."""
-
-
-@pytest.mark.parametrize("error", [TypeError, MemoryError, Panic])
-def test_an_error_in_encoding_a_record_is_reported_only_locally(
-    site: Site, task: DraftedTask, error: type[BaseException], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    encode = ModuleKind.encode_record
-
-    def fail_for_some(kind: ModuleKind, record: Record) -> Any:
-        if record.stratum == 0:
-            raise error("a diagnosis")
-        return encode(kind, record)
-
-    monkeypatch.setattr(ModuleKind, "encode_record", fail_for_some)
-    assert {work_anew(site, task, kind) for kind in ("train", "evaluate", "statistics")} == {None}
-    log = (site.home / "state" / "site.log").read_text()
-    assert error.__name__ in log
-    assert "a diagnosis" not in log
 
 
 @pytest.mark.parametrize(

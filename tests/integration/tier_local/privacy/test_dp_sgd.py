@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from tier_local.privacy.accounting import calibrate
 from tier_local.privacy.attacks import bound_epsilon
 from tier_local.tasks.check import load_records
 from tier_local.training import dp_sgd
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.label_offsets import with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.task_model import AnyExample
@@ -85,12 +87,18 @@ def read_gradient(learner: Learner) -> torch.Tensor:
 
 
 def sum_gradients(
-    learner: Learner, patients: Sequence[Sequence[AnyExample]], clip_norm: float = CLIP_NORM
+    learner: Learner,
+    patients: Sequence[Sequence[AnyExample]],
+    clip_norm: float = CLIP_NORM,
+    *,
+    is_strict: bool = True,
 ) -> torch.Tensor:
     examples = [each for patient in patients for each in patient]
     rows = iter(learner.model.prepare_training(examples, range(len(examples)), 100))
     grouped = [[next(rows) for _ in patient] for patient in patients]
-    dp_sgd.sum_clipped_gradients(learner.model, grouped, clip_norm, 2, ignore)
+    dp_sgd.sum_clipped_gradients(
+        learner.model, grouped, clip_norm, 2, ignore, ErrorBoundary(is_strict=is_strict)
+    )
     return read_gradient(learner)
 
 
@@ -119,6 +127,8 @@ def test_sensitivity_of_choices(chat: ChatTask, labels: list[str]) -> None:
     learner = load_learner(chat, "frozen_a", data=data)
     for offsets_S in (None, np.array([0.5, -2.0])):
         assert_sensitivity(learner, with_offsets(make_examples(), offsets_S))
+    for with_gradient in (True, False):
+        learner.run_self_test(learner.model.adapter.extract(), with_gradient=with_gradient)
 
 
 @pytest.mark.parametrize("case", KINDS)
@@ -129,7 +139,11 @@ def test_sensitivity_of_other_kinds(case: str, tmp_path: Path) -> None:
     task = DraftedTask(tmp_path, name, make_rows(60), options, **changes)
     kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
     examples = kind.encode(load_records(kind, task.rows)).examples
-    assert_sensitivity(Learner(kind, make_private(task.spec, max_steps=1000), 1), examples)
+    learner = Learner(kind, make_private(task.spec, max_steps=1000), 1)
+    assert_sensitivity(learner, examples)
+    assert kind.build_synthetic_example(0) is not None
+    for with_gradient in (True, False):
+        learner.run_self_test(learner.model.adapter.extract(), with_gradient=with_gradient)
 
 
 @pytest.mark.parametrize("clip_norm", [CLIP_NORM, 1000])
@@ -172,6 +186,20 @@ def test_a_diverging_patient_counts_as_zero_and_affects_no_other(chat: ChatTask)
         rtol=0,
         atol=1e-5,
     )
+
+
+@pytest.mark.parametrize("method", ["frozen_a", "lora", "ia3"])
+def test_a_failing_patient_counts_as_zero_and_affects_no_other(chat: ChatTask, method: str) -> None:
+    """With `frozen_a` the patients share cached activations, and with both LoRAs a pass."""
+    learner, (first, second, third, *_) = load_learner(chat, method), make_examples()
+    failing = replace(second, input_ids=second.input_ids + 10**6)
+    for patient in ([failing], [third, third, failing]):
+        torch.testing.assert_close(
+            sum_gradients(learner, [[first], patient, [third]], 1, is_strict=False),
+            sum_gradients(learner, [[first], [third]], 1),
+            rtol=0,
+            atol=1e-5,
+        )
 
 
 def test_an_empty_batch_gets_the_stated_noise_and_a_stays_frozen(chat: ChatTask) -> None:

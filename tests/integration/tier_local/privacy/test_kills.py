@@ -19,6 +19,7 @@ from tests.support.local_world import make_world
 from tests.support.paths import REPOSITORY
 from tests.support.training_site import TrainingSite
 from tier_local.privacy.noise import sample_gaussian
+from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, read_rows, verify_log
 from tier_local.training import dp_sgd
 from tier_local.training.training_state import CheckpointTimer
@@ -92,7 +93,7 @@ def test_fifty_kills(tmp_path: Path) -> None:
             assert entry.charge <= charges
             assert paid.setdefault(entry.charge, entry.payloads[0].digest) == entry.payloads[0].digest
     assert set(released) <= set(paid.values())
-    assert 5 < charges <= len(paid) + 1, "a kill before the release costs no budget"
+    assert 5 < charges <= len(paid) + 1 + KILLS // (1 + MAX_FREE_RETRIES), "a charge covers several kills"
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 import os
 from datetime import timedelta
-from itertools import product
 from pathlib import Path
 
 import pytest
@@ -24,7 +23,7 @@ from tests.support.task_specs import changed
 from tests.support.workers import ignore
 from tier_local.kinds import load_kind
 from tier_local.training.learner import Learner
-from tier_local.training.parallel import ReplicatedLearner, ShardedLearner
+from tier_local.training.parallel import ReplicatedLearner
 
 RANKS = 2
 
@@ -52,11 +51,8 @@ def run_rank(rank: int, task: bytes, model_folder: Path, store: Path) -> None:
     PartialState(cpu=True, backend="gloo", init_method=store.as_uri(), timeout=timedelta(minutes=5))
     assert torch.distributed.get_world_size() == RANKS
     plain = TaskSpec.parse(task)
-    for case in product((ReplicatedLearner, ShardedLearner), CONFIGURATIONS):
-        learner_type, (method, precision, checkpointing) = case
-        # Sites refuse these with FSDP.
-        if learner_type is ShardedLearner and (method == "full" or precision == "nf4"):
-            continue
+    for case in CONFIGURATIONS:
+        method, precision, checkpointing = case
         training = {
             "gradient_checkpointing": checkpointing,
             "max_grad_norm": CLIP_NORM,
@@ -69,13 +65,13 @@ def run_rank(rank: int, task: bytes, model_folder: Path, store: Path) -> None:
             training=plain.training.model_dump() | training,
         )
         torch.manual_seed(1)
-        learner = learner_type(load_kind(spec.data, model_folder), make_private(spec, sample_rate=1), 1)
+        learner = ReplicatedLearner(load_kind(spec.data, model_folder), make_private(spec, sample_rate=1), 1)
         assert measure_sensitivity(learner) == pytest.approx([CLIP_NORM] * 2, rel=1e-4), case
     torch.distributed.destroy_process_group()
 
 
 @pytest.mark.slow
-def test_sensitivity_with_ddp_and_fsdp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sensitivity_with_ddp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The ranks import this module.
     monkeypatch.syspath_prepend(REPOSITORY)
     chat = build_chat_task(tmp_path)

@@ -24,8 +24,9 @@ from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
-from tier_local.site.checkpoints import CHECKPOINTS_FOLDER, MAX_FREE_RETRIES, MAX_TASKS, delete_checkpoints
+from tier_local.site.checkpoints import CHECKPOINTS_FOLDER, MAX_TASKS, delete_checkpoints
 from tier_local.site.policy import budgets
+from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import read_rows
 from tier_local.tasks.task import Task
 from tier_local.training import training_state

@@ -107,7 +107,7 @@ def test_spellings_of_an_identifier_are_one_patient() -> None:
     patients = [
         [uuid, f"Patient/ URN:UUID:{uuid}", f"{{{uuid.upper()}}}", uuid.replace("-", "")],
         ["mrn7", "Patient/MRN7/_history/2", "Mrn\N{FULLWIDTH DIGIT SEVEN} "],
-        ["099 000 0018", "099-000-0018", "990000018.0"],
+        ["099 000 0018", "099-000-0018", "990000018.0", "\ufeff990000018.00"],
         ["1-23"],
         ["12-3"],
     ]

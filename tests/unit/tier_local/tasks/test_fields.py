@@ -138,6 +138,13 @@ def test_a_query_reads_but_cannot_write(
         with pytest.raises(InvalidInputError) as error:
             check(table, query)
         assert "Secret" not in str(error.value)
+    query.write_text("SELECT json_extract('{}', ward) FROM stays")
+    with pytest.raises(InvalidInputError) as error:
+        check(table, query)
+    assert make_table(9)[0]["ward"] not in str(error.value)
+    query.write_text("SELECT weight FROM stays")
+    with pytest.raises(InvalidInputError, match="weight"):
+        check(table, query)
     query.write_text("SELECT * FROM stays WHERE ward NOT LIKE '%:x%';")
     assert check(table, query) == check(table, write_rows(tmp_path / "same", make_table(9)))
 

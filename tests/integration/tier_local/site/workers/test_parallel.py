@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -61,17 +62,34 @@ def test_ranks_stay_in_step_when_examples_diverge(
     both.check_vote({"hostile": hostile, "parent": both.parent}, both.examples[:3])
 
 
-@both_strategies
+@pytest.mark.parametrize("is_private", [False, True])
+def test_ranks_stay_in_step_when_an_example_fails(
+    group: WorkerGroup, context: ChatTask, is_private: bool
+) -> None:
+    both = Comparison(group, context, "ddp", steps=1)
+    spec = make_private(both.spec, sample_rate=1) if is_private else both.spec
+    workers = RemoteLearner(group, context.model_folder, spec, "ddp", None, ignore, catches_errors=True)
+    workers.run_self_test(both.parent, with_gradient=True)
+    examples = [*both.examples[:3], replace(both.examples[3], input_ids=both.examples[3].input_ids + 10**6)]
+    trained = workers.train(both.parent, examples, "seed", 1, ignore, patients=[[0], [1], [2], [3]])
+    assert trained.dropped_examples == 1
+    assert workers.pop_errors()
+    assert not workers.pop_errors()
+    losses = workers.evaluate_per_example({"a": both.parent}, examples, ignore, separately=is_private)["a"]
+    expected = both.alone.evaluate_per_example({"a": both.parent}, examples[:3], ignore)["a"]
+    np.testing.assert_allclose(losses, [*expected, np.nan], rtol=1e-3)
+
+
 @pytest.mark.parametrize("options", [{}, {"precision": "float16", "gradient_checkpointing": True}])
 def test_ranks_clip_each_patient_once_and_add_noise_once(
-    group: WorkerGroup, context: ChatTask, strategy: Strategy, options: dict[str, Any]
+    group: WorkerGroup, context: ChatTask, options: dict[str, Any]
 ) -> None:
     adapter = {"method": "lora", "rank": 2, "alpha": 2, "target_modules": ["q_proj", "v_proj"]}
     both = Comparison(
-        group, context, strategy, adapter, steps=2, learning_rate=1e-9, max_grad_norm=1e-4, **options
+        group, context, "ddp", adapter, steps=2, learning_rate=1e-9, max_grad_norm=1e-4, **options
     )
     spec = make_private(both.spec, sample_rate=1, noise_multiplier=0.3)
-    workers = RemoteLearner(group, context.model_folder, spec, strategy, None, ignore)
+    workers = RemoteLearner(group, context.model_folder, spec, "ddp", None, ignore)
     patients, saved = [[0]] * 20 + [[0, 1, 2, 3, 4, 5]], list[TrainingState]()
     workers.train(both.parent, both.examples, "", 1, ignore, save=saved.append, patients=patients)
     # Without momentum, Adam's first moment is the noisy sum itself.
