@@ -10,7 +10,7 @@ from typing import Any
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
-from contracts.task.tags import Tags, get_tags
+from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
 
 Settings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -18,7 +18,7 @@ Settings = Mapping[str, Any]
 MAX_FREE_TEXT_RATE = 2e-4
 """The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
 PRIVATE_RATE_FACTOR = 4.5
-"""Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
+"""Adam scales a step by its noise, and there are few steps, so a base model needs a higher learning rate."""
 MAX_DRAFTED_TOLERANCE_NATS = 0.4
 """At a `score_step` of 1, and in proportion below. A late reversed update scores little lower."""
 
@@ -76,6 +76,8 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
         # Fewer steps where each is a pass through all of a language model's blocks.
         min_steps = 6 if is_language and not get_setting(given, "adapter.freeze_a") else 10
         settings = merge_settings(settings, _recommend_for_privacy(given, hospital_size, min_steps))
+        if not is_language and not given.get("model"):
+            settings = merge_settings(settings, _recommend_for_private_scratch(given))
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
     if get_setting(given, "data.labels"):
@@ -211,6 +213,18 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
         "aggregation": {"rule": "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,
+    }
+
+
+def _recommend_for_private_scratch(given: Settings) -> Settings:
+    """Keep a new classifier calibrated, and limit the harm of a proposal that noisy votes let through."""
+    # A plugin's model may have no bias for its logits.
+    is_calibrated = get_setting(given, "data.labels") and get_setting(given, "data.kind") in BUILTIN_TAGS
+    median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6}
+    is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
+    return {
+        "privacy": {"calibrated": True if is_calibrated else None},
+        "aggregation": median if is_median else {},
     }
 
 

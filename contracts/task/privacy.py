@@ -38,6 +38,9 @@ class DifferentialPrivacy(SpecModel):
         max_statistics: The statistics jobs that a hospital takes part in.
         label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
             per task. Required if the task states a mix of labels.
+        calibrated: Keep the probabilities of a classifier without a base model right (ADR 0108). It starts at
+            the task's mix of labels, and a patient's gradient gets the clip norm times the error of their
+            prediction. Plain clipping shortens the gradients of rare labels most. This does not affect ε.
     """
 
     unit: PrivacyUnit
@@ -53,3 +56,4 @@ class DifferentialPrivacy(SpecModel):
     statistics_noise_multiplier: NoiseMultiplier
     max_statistics: Annotated[int, Field(ge=0, le=100)]
     label_noise_multiplier: NoiseMultiplier | None = Field(None, exclude_if=not_)
+    calibrated: bool = Field(False, exclude_if=not_)

@@ -118,6 +118,8 @@ class TaskSpec(SpecModel):
                 "set privacy.label_noise_multiplier if, and only if, the task has labels "
                 'and data.stratum_weights is not "examples"'
             )
+        if self.privacy.calibrated and not (self.data.labels and self.is_from_scratch):
+            raise ValueError("privacy.calibrated is only for a task with labels and without a base model")
         return self
 
     @model_validator(mode="after")
@@ -127,13 +129,18 @@ class TaskSpec(SpecModel):
         return self
 
     @property
+    def is_from_scratch(self) -> bool:
+        """Whether the task has no base model."""
+        return isinstance(self.base_model.source, NoSource)
+
+    @property
     def features(self) -> dict[Feature, bool]:
         """Whether the task uses each of the settings that exclude others."""
         data, adapter, training, model = self.data, self.adapter, self.training, self.base_model
         return {
             Feature.LANGUAGE_MODEL: data.tags.generates_text,
             Feature.OTHER_MODEL: not data.tags.generates_text,
-            Feature.NO_BASE_MODEL: isinstance(model.source, NoSource),
+            Feature.NO_BASE_MODEL: self.is_from_scratch,
             Feature.LOW_PRECISION: model.precision != "float32",
             Feature.NF4: model.precision == "nf4",
             Feature.FULL: isinstance(adapter, FullFineTuning),

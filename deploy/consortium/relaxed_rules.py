@@ -10,7 +10,7 @@ from typing import Any
 
 from contracts.protocol.terms import DEFAULT_TOLERANCE_MICRONATS, Terms
 from contracts.task import TaskSpec
-from contracts.task.defaults import MAX_DRAFTED_TOLERANCE_NATS
+from contracts.task.defaults import MAX_DRAFTED_TOLERANCE_NATS, estimate_score_margin
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Policy, parse_policy
 
@@ -24,7 +24,10 @@ def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]
     """Describe the terms that are weaker than the defaults, in a consortium of this many networks."""
     defaults = spec.build_terms()
     # A task's own tolerance is its default, but counts as relaxed if it is wider than any drafted one.
-    if defaults.tolerance_micronats > MAX_DRAFTED_TOLERANCE_NATS * spec.data.tags.score_step * 1e6:
+    max_nats = MAX_DRAFTED_TOLERANCE_NATS * spec.data.tags.score_step
+    if privacy := spec.privacy:
+        max_nats += estimate_score_margin(privacy, round(spec.training.batch_size / privacy.sample_rate))
+    if defaults.tolerance_micronats > max_nats * 1e6:
         defaults = spec.build_terms(tolerance_micronats=DEFAULT_TOLERANCE_MICRONATS)
     default, actual = (
         each.model_dump(exclude={"tolerance_micronats"})

@@ -12,7 +12,7 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric import rsa
 from torch.utils.flop_counter import FlopCounterMode
 
-from tests.bench import _leakage
+from tests.bench import _leakage, _private_tables
 from tests.bench._private_accuracy import measure_accuracy
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -145,4 +145,9 @@ def _count_masking_bytes(seed: int) -> float:
     ) / task.spec.manifest.file_bytes
 
 
-PARTS = {"cost": measure_costs, "accuracy": measure_accuracies, "leakage": measure_leakage}
+PARTS = {
+    "cost": measure_costs,
+    "accuracy": measure_accuracies,
+    "leakage": measure_leakage,
+    "tables": _private_tables.run,
+}

@@ -283,8 +283,13 @@ def score_aggregate(
 
     On a dozen records, a good model can lose to an untrained one by chance, and on the same records it would
     in every round. While the parent is untrained, a small rise within the terms' tolerance scores 0.
+
+    So does any rise within the tolerance in a private task without a base model. Its rounds gain much less
+    than a vote's noise, which would otherwise reject up to half of them, and waste their budget.
     """
     score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
+    if spec.privacy is not None and spec.is_from_scratch and -tolerance_micronats <= score < 0:
+        return 0
     if score < 0 and spec.privacy is None and _is_untrained(spec, parent):
         return 0 if score >= -min(tolerance_micronats, _MAX_CHANCE_MICRONATS) else score
     return score

@@ -165,6 +165,7 @@ class DraftRequest:
         model_folder: Local folder of the base model, if there is one.
         freeze_a: Whether to train only one of LoRA's B matrices.
         warn: Receives doubts about the data. They must not quote a record.
+        is_private: Whether the task will have differential privacy.
     """
 
     settings: Settings
@@ -173,6 +174,7 @@ class DraftRequest:
     model_folder: Path | None
     freeze_a: bool
     warn: Callable[[str], None]
+    is_private: bool = False
 
 
 @dataclass(frozen=True)

@@ -77,7 +77,14 @@ class Forecasting(ModuleKind[ForecastingOptions]):
     """Predicts the target series from its own past, and from that of any input series."""
 
     options_type = ForecastingOptions
-    defaults = DraftDefaults(inputs=(), target=("values", "target"), batch_size=10, epochs=30.0)
+    defaults = DraftDefaults(
+        inputs=(),
+        target=("values", "target"),
+        batch_size=10,
+        epochs=30.0,
+        private_learning_rate=0.05,
+        private_options={"hidden_sizes": []},
+    )
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         super().__init__(data, model_folder)

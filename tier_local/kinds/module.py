@@ -7,7 +7,7 @@ import json
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 
@@ -26,7 +26,7 @@ from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.data import ModuleData
+from contracts.task.data import ModuleData, get_label_shares
 from contracts.task.defaults import Settings, merge_settings
 from contracts.task.draft import Draft
 from tier_local.data.cells import match_label
@@ -55,6 +55,8 @@ IGNORE_INDEX = -100
 _TOLERANCE_SHARE = 0.05
 """The share of a naive prediction's loss by which an accepted proposal may raise the loss."""
 _MIN_IMPROVEMENT_SHARE = 0.002
+_MAX_SHARED_PASS_WEIGHTS = 100_000
+"""With more, the padding of a shared pass of DP-SGD costs more time than sharing saves."""
 
 Fields = Mapping[str, Any]
 """A record's JSON values by column name. A missing value is None."""
@@ -97,6 +99,8 @@ class DraftDefaults:
         batch_size: Examples per step.
         epochs: Passes over a site's examples per round.
         use_lora: Whether to adapt the base model with LoRA instead of training all weights.
+        private_learning_rate: Replaces `learning_rate` in a private task without a base model.
+        private_options: The default `data.options` of such a task. Every weight adds noise.
     """
 
     inputs: tuple[str, ...] | None = None
@@ -105,6 +109,8 @@ class DraftDefaults:
     batch_size: int = 32
     epochs: float = 5.0
     use_lora: bool = False
+    private_learning_rate: float = 0.015
+    private_options: Fields = field(default_factory=dict)
 
 
 class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
@@ -208,6 +214,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         heads = (each for each in model.modules() if isinstance(each, Mlp))
         return next((head[-1].get_parameter("bias") for head in heads), None)
 
+    def list_per_example_layers(self, model: nn.Module) -> Sequence[nn.Module]:
+        """Return the `TaskModel.per_example_layers`. By default, DP-SGD takes one patient at a time."""
+        return ()
+
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Write the trained model's files; return the library that loads them, and instructions for use."""
         save_model(model, str(folder / WEIGHTS_FILE))
@@ -240,8 +250,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         if sample.patients_by_label:
             section |= select_labels(sample, section["target"])
         cls.check_task(data := parse_data(section), folder)
+        is_private_scratch = request.is_private and folder is None
+        options = dict(cls.defaults.private_options if is_private_scratch else {})
         try:
-            options = dict(cls.calibrate(data, sample.rows, folder))
+            options |= cls.calibrate(data, sample.rows, folder)
         except InvalidRecordError as error:
             raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
         for key, value in data.options.items():
@@ -250,12 +262,13 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         kind = cls(parse_data(section | {"options": options}), folder)
         # An instance can adapt them to its base model.
         defaults = kind.defaults
+        rate = defaults.private_learning_rate if is_private_scratch else defaults.learning_rate
         settings = {
             "hospital_size": sample.records,
             "columns": others,
             "data": section | {"options": kind.options.model_dump(mode="json", exclude_none=True)},
             "adapter": {"method": "lora" if defaults.use_lora else "full"},
-            "training": {name: getattr(defaults, name) for name in ("learning_rate", "epochs", "batch_size")},
+            "training": {"learning_rate": rate, "epochs": defaults.epochs, "batch_size": defaults.batch_size},
         }
         baseline_nats = kind._try_sample(Draft.parse(merge_settings(request.settings, settings)), sample)
         for reason, count in sample.rejected.most_common():
@@ -423,13 +436,19 @@ class ModuleModel(TaskModel[ArrayExample]):
     """The model of a `ModuleKind` on one device."""
 
     dtype = torch.float32
+    shared_pass_rows = 32
 
     def __init__(self, kind: ModuleKind[Any], spec: TaskSpec, device: torch.device) -> None:
         self._kind, self._device = kind, device
         self._batch_size = spec.training.micro_batch_size or spec.training.batch_size
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(spec.training.seed)
-            self.adapter = kind.attach(kind.build_model().to(device), spec.adapter)
+            module = kind.build_model().to(device)
+            if spec.privacy is not None and spec.privacy.calibrated:
+                self.calibrated_bias = _start_at_label_shares(kind, module)
+            self.adapter = kind.attach(module, spec.adapter)
+        if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
+            self.per_example_layers = kind.list_per_example_layers(module)
         self._batch_norms: list[nn.Module] = []
         # Running statistics get no noise, so under differential privacy they keep their initial values.
         if isinstance(self.adapter, ModuleWeights) and spec.privacy is None:
@@ -524,6 +543,20 @@ def parse_options(options_type: type[OptionsT], options: Fields) -> OptionsT:
         return options_type.model_validate_json(json.dumps(options), extra="forbid")
     except ValidationError as error:
         raise InvalidInputError(f"data/options: {describe_validation_error(error)}") from None
+
+
+def _start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
+    """Set the logits' bias to the public mix, so that noisy steps need not learn it; return the bias."""
+    bias = kind.get_output_bias(model)
+    if bias is None or not bias.requires_grad:
+        raise InvalidInputError(
+            f"privacy.calibrated needs a trainable bias from `get_output_bias` of {kind.data.kind}; "
+            "implement that, or remove the setting"
+        )
+    if (shares := get_label_shares(kind.data)) is not None:
+        # Rounded, because every site recomputes the initial adapter, and logarithms differ in the last bit.
+        bias.data = bias.new_tensor([round(math.log(share), 3) for share in shares])
+    return bias
 
 
 def _to_array(values: ArrayLike) -> NDArray[Any]:

@@ -15,7 +15,7 @@ from pydantic import Field
 from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
-from contracts.task.data import ModuleData, ShortName
+from contracts.task.data import ModuleData, ShortName, is_builtin_kind
 from tier_local.data.cells import parse_category, parse_number
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
@@ -98,7 +98,7 @@ class TabularModel(nn.Module):
 
 
 class _Tabular(ModuleKind[_OptionsT]):
-    defaults = DraftDefaults(epochs=10.0)
+    defaults = DraftDefaults(epochs=10.0, private_learning_rate=0.05, private_options={"hidden_sizes": []})
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         super().__init__(data, model_folder)
@@ -129,6 +129,11 @@ class _Tabular(ModuleKind[_OptionsT]):
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the range or category of each of a row's values."""
         return list(map(_assign_bin, self._features.values(), example.inputs.tolist()))
+
+    def list_per_example_layers(self, model: nn.Module) -> Sequence[nn.Module]:
+        """Return the linear layers, except in a plugin's subclass, which might mix the rows of a batch."""
+        is_known = isinstance(model, TabularModel) and is_builtin_kind(self.data.kind)
+        return [each for each in model.modules() if isinstance(each, nn.Linear)] if is_known else ()
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export to ONNX."""

@@ -123,11 +123,11 @@ def draft(
     with as_invalid_input(ProtocolError):
         if installed:
             installed.wheel.require(kind or DEFAULT_KIND, trainer)
-        suggested = kind_type.suggest(DraftRequest(settings, files, named, folder, freeze_a, warn))
-        settings = merge_settings(settings, suggested)
+        request = DraftRequest(settings, files, named, folder, freeze_a, warn, is_private=epsilon is not None)
+        settings = merge_settings(settings, kind_type.suggest(request))
         if epsilon is not None:
             settings = _add_privacy(settings, Task(settings, cache).check(files), epsilon, delta, warn)
-        if not freeze_a:
+        if model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = (
                 round(PRIVATE_RATE_FACTOR * rate, 6) if epsilon else limit_learning_rate(settings, rate)

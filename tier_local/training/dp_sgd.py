@@ -4,13 +4,16 @@ A patient's contribution must depend on no other patient. By default each one th
 own, which is correct for every model, adapter and precision. Where a model has `per_example_layers`, patients
 with one example of the same length share a pass, without packing or padding.
 
-Shapes: B patients in a pass.
+Shapes: B patients in a pass, S labels.
 """
 
+import math
+import secrets
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 import numpy as np
@@ -53,12 +56,14 @@ def sum_clipped_gradients(
     """
     parameters = model.adapter.list_trainable()
     totals, dropped = [torch.zeros_like(each) for each in parameters], 0
-    groups, before_pass = (
-        deque(_group_patients(model, patients, micro_batch_size)),
-        boundary.exempt(before_pass),
-    )
+    groups = deque(_group_patients(model, patients, micro_batch_size))
+    before_pass = boundary.exempt(before_pass)
     while groups:
-        if len(group := groups.popleft()) == 1:
+        group = groups.popleft()
+        if model.shared_pass_rows and model.per_example_layers and len(group[0]) == 1:
+            examples = [example for (example,) in group]
+            compute = partial(_compute_in_random_rows, model, examples, model.shared_pass_rows, before_pass)
+        elif len(group) == 1:
             compute = partial(_compute_alone, model, group[0], micro_batch_size, before_pass)
         else:
             before_pass()
@@ -75,7 +80,7 @@ def sum_clipped_gradients(
         norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
         if diverged := int((~norms_B.isfinite()).sum()):
             gradients = [each.nan_to_num_(0, 0, 0) for each in gradients]
-        factors_B = (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
+        factors_B = _compute_factors(model, gradients, norms_B, clip_norm)
         for total, gradient in zip(totals, gradients, strict=True):
             total.add_(torch.tensordot(factors_B, gradient, dims=1))
         dropped += diverged
@@ -92,6 +97,21 @@ def add_noise(parameters: Sequence[Tensor], std: float) -> None:
         for block in torch.split(parameter.grad.view(-1), _NOISE_BLOCK_SIZE):
             # Rounding a float64 sum discards the low bits that can betray its terms (Mironov 2012).
             block.copy_(block.double() + torch.from_numpy(sample_gaussian(len(block), std)).to(block.device))
+
+
+def _compute_factors(
+    model: TaskModel[Any], gradients: Sequence[Tensor], norms_B: Tensor, clip_norm: float
+) -> Tensor:
+    """Return the factor that gives each patient's gradient a norm of at most `clip_norm`."""
+    if model.calibrated_bias is None:
+        return (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
+    # The bias's gradient is the error, probabilities - label, whose norm is at most √2. The whole norm is
+    # proportional to it, so the factor does not depend on the label, and rare labels keep their weight.
+    pairs = zip(model.adapter.list_trainable(), gradients, strict=True)
+    errors_BS = next(gradient for parameter, gradient in pairs if parameter is model.calibrated_bias)
+    errors_B: Tensor = (torch.linalg.vector_norm(errors_BS, dim=1) / math.sqrt(2)).clamp(max=1)
+    # The limit matters only if the norm underflows.
+    return clip_norm * (errors_B / norms_B).clamp(max=1).nan_to_num(0)
 
 
 def _group_patients(
@@ -132,6 +152,26 @@ def _compute_alone(
     return [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
 
 
+def _compute_in_random_rows(
+    model: TaskModel[Any], examples: Sequence[AnyExample], rows: int, before_pass: Callable[[], None]
+) -> list[Tensor]:
+    """Return the examples' gradients in random order, `(B, ...)`, from passes of a fixed size.
+
+    A matrix product rounds differently in each row and at each size, and a crafted parent can amplify that.
+    So each example draws its own row, instead of taking the one that the others leave.
+    """
+    queues: list[list[AnyExample]] = [[] for _ in range(rows)]
+    for example in examples:
+        secrets.choice(queues).append(example)
+    passes = []
+    for batch in zip_longest(*queues):
+        before_pass()
+        gradients = _compute_together(model, [examples[0] if each is None else each for each in batch])
+        used = [row for row, each in enumerate(batch) if each is not None]
+        passes.append([each[used] for each in gradients])
+    return [torch.cat(parts) for parts in zip(*passes, strict=True)]
+
+
 def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> list[Tensor]:
     """Return each example's gradient for each trainable parameter, `(B, ...)`, from one pass."""
     from opacus.grad_sample import compute_linear_grad_sample
@@ -142,7 +182,7 @@ def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> 
         gradients.update(compute_linear_grad_sample(layer, [inputs], backprops))
 
     def on_forward(layer: nn.Module, args: tuple[Tensor], output: Tensor) -> None:
-        if args[0].shape[:-1] != (len(examples), examples[0].length):
+        if args[0].shape[:-1] not in ((len(examples),), (len(examples), examples[0].length)):
             raise RuntimeError("a layer did not get one row per example, so patients cannot be clipped")
         output.register_hook(partial(on_backward, layer, args[0].detach()))  # type: ignore[no-untyped-call]
 

@@ -61,11 +61,16 @@ class TaskModel(ABC, Generic[ExampleT]):
         dtype: The dtype of the activations.
         per_example_layers: Linear layers that hold all trainable weights, and from which DP-SGD may take
             per-example gradients in a shared pass. Empty unless the model is known never to mix its rows.
+        shared_pass_rows: Pad every such pass to this many rows, so that not even rounding depends on other
+            patients. None for a model whose rows are too costly for that.
+        calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
     """
 
     adapter: AttachedAdapter
     dtype: torch.dtype
     per_example_layers: Sequence[torch.nn.Module] = ()
+    shared_pass_rows: int | None = None
+    calibrated_bias: torch.Tensor | None = None
 
     def separate_rows(self) -> AbstractContextManager[None]:
         """Return a context in which `per_example_layers` get one row for each example."""

@@ -112,6 +112,7 @@ def test_defaults_are_frozen() -> None:
         "ChoicesData.template": "model",
         "ChoicesData.too_long": "skip",
         "GeometricMedian.weights": "equal",
+        "DifferentialPrivacy.calibrated": False,
         "DifferentialPrivacy.label_noise_multiplier": None,
         "DifferentialPrivacy.max_records_per_patient": 8,
         "DifferentialPrivacy.vote_clip_nats": 1.0,

@@ -12,6 +12,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning
+from contracts.task.base_model import NoSource
 from contracts.task.parent import read_parent
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import Schedule
@@ -172,6 +173,16 @@ def test_only_an_untrained_parent_gives_way_to_a_slightly_higher_loss(
     parent, aggregate = read_parent(spec, digest, initial), Candidate("accepted", "key")
     assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}, 50_000) == expected
     assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": 1.2}, 400_000) == -200_000
+
+
+@pytest.mark.parametrize(("loss", "expected"), [(0.9, 100_000), (1.3, 0), (1.5, -500_000), (math.nan, -8e6)])
+def test_noise_within_the_tolerance_does_not_reject_a_private_model_from_scratch(
+    loss: float, expected: int
+) -> None:
+    base_model = SPEC.base_model.model_copy(update={"source": NoSource(kind="none")})
+    spec = SPEC.model_copy(update={"base_model": base_model, "privacy": PRIVACY})
+    losses = {PARENT.digest: 1, "key": loss}
+    assert score_aggregate(spec, PARENT, Candidate("accepted", "key"), losses, 400_000) == expected
 
 
 def test_opposite_noise_scores_below_zero() -> None:

@@ -1,0 +1,118 @@
+"""A private draft's risks are right for a rare outcome, and what makes them so keeps the sensitivity."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+import onnxruntime
+import pytest
+import torch
+from scipy.special import expit, softmax
+
+import collegium
+from contracts.errors import InvalidTaskSpecError
+from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
+from tests.support import kind_data
+from tests.support.kind_data import Rows
+from tests.support.task_specs import changed
+from tests.support.workers import ignore
+from tier_local.kinds.module import ArrayExample
+from tier_local.tasks.check import load_records
+from tier_local.training.learner import Learner
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+TABLE = "tabular-classification"
+
+
+def make_rows(count: int, seed: int) -> Rows:
+    """Return patients of whom 9% die. Only `score` predicts that."""
+    random = np.random.default_rng(seed)
+    values = random.normal(size=(count, 3)).round(3)
+    died = random.random(count) < expit(values[:, 0] - 2.7)
+    return [
+        {"patient_id": f"P{at}", "score": score, "a": a, "b": b, "label": "yes" if died[at] else "no"}
+        for at, (score, a, b) in enumerate(values.tolist())
+    ]
+
+
+@pytest.fixture(scope="module")
+def task() -> collegium.Task:
+    return collegium.draft(make_rows(1500, 1), kind=TABLE, epsilon=8).update(hospital_size=500)
+
+
+def load(task: collegium.Task, rows: Rows) -> tuple[Learner, Sequence[ArrayExample]]:
+    kind = task.load_kind()
+    return Learner(kind, task.spec, 1), kind.encode(load_records(kind, rows)).examples
+
+
+def test_the_exported_model_has_the_true_risks(task: collegium.Task, tmp_path: Path) -> None:
+    run = collegium.simulate(task, make_rows(1500, 1), out=tmp_path / "run", threads=1)
+    assert not run.relaxed_rules
+    test = make_rows(2000, 2)
+    inputs = np.array([[row[name] for name in task.spec.data.inputs] for row in test], np.float32)
+    session = onnxruntime.InferenceSession(run.export(tmp_path / "model") / "model.onnx")
+    risks, true = softmax(session.run(None, {"inputs": inputs})[0], axis=1)[:, 1], expit(inputs[:, 0] - 2.7)
+    assert risks == pytest.approx([each["probability_yes"] for each in run.predict(test)], abs=1e-5)
+    assert risks.mean() == pytest.approx(true.mean(), rel=0.3)
+    # The untrained model has the right mean too.
+    assert np.abs(risks - true).mean() < 0.6 * np.abs(true.mean() - true).mean()
+
+
+@pytest.mark.parametrize("is_calibrated", [True, False])
+def test_the_gradients_of_a_rare_and_a_common_label_cancel_at_the_right_risk(
+    task: collegium.Task, is_calibrated: bool
+) -> None:
+    mix = {"no": 0.9, "yes": 0.1}
+    task = task.update(data={"stratum_weights": mix})
+    rows = [row | {"score": 1, "a": 2, "b": 0, "label": "no"} for row in make_rows(10, 1)]
+    start = load(task, rows)[0].model.adapter.extract()
+    rows[0]["label"] = "yes"
+    learner, examples = load(task.update(privacy={"calibrated": is_calibrated}), rows)
+    learner.with_adapter(start)
+    total = sum_gradients(learner, [[each] for each in examples], clip_norm=0.1)
+    assert (total.norm() < 0.001) == is_calibrated
+
+
+@pytest.mark.parametrize("scale", [1e-25, 0.1, 10, 1e10, 1e30])
+@pytest.mark.parametrize("kind", [TABLE, "image-classification"])
+def test_no_parent_lets_a_patient_exceed_the_clip_norm(kind: str, scale: float) -> None:
+    rows = make_rows(300, 1) if kind == TABLE else kind_data.make_images(60)
+    rows = [row | {"patient_id": at} for at, row in enumerate(rows)]
+    learner, examples = load(collegium.draft(rows, kind=kind, epsilon=8), rows)
+    assert learner.model.calibrated_bias is not None
+    random, tensors = np.random.default_rng(1), learner.model.adapter.extract()
+    learner.with_adapter(
+        {name: scale * random.standard_normal(each.shape, np.float32) for name, each in tensors.items()}
+    )
+    for patient in [*([each] for each in examples[:10]), examples[:8]]:
+        assert sum_gradients(learner, [patient], clip_norm=0.1).norm() <= 0.1 * (1 + 1e-5)
+
+
+@pytest.mark.parametrize("hidden_sizes", [[], [8]])
+def test_shared_passes_have_one_size_and_give_each_patients_own_gradient(
+    task: collegium.Task, hidden_sizes: list[int]
+) -> None:
+    task = task.update(data={"options": {"hidden_sizes": hidden_sizes}})
+    learner, examples = load(task, make_rows(51, 1))
+    model, patients, sizes = learner.model, [[each] for each in examples], set()
+    learner.with_adapter(learner.train(model.adapter.extract(), examples, "", 1, ignore, patients=[]).tensors)
+    with model.adapter.module.register_forward_pre_hook(lambda _, args: sizes.add(len(args[0]))):
+        together = sum_gradients(learner, patients, clip_norm=1)
+    assert sizes == {model.shared_pass_rows}
+    model.per_example_layers = ()
+    torch.testing.assert_close(together, sum_gradients(learner, patients, clip_norm=1), atol=1e-5, rtol=0)
+
+
+def test_only_a_classifier_from_scratch_is_calibrated() -> None:
+    spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression", epsilon=8).spec
+    with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
+        changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})
+
+
+def test_a_private_draft_keeps_its_authors_choices() -> None:
+    rows = make_rows(300, 1)
+    default = collegium.draft(rows, kind=TABLE, epsilon=8)
+    assert default.spec.aggregation.rule == "geometric_median"
+    assert default.update(aggregation={"rule": "mean"}).spec.aggregation.rule == "mean"
+    chosen = collegium.draft(rows, kind=TABLE, epsilon=8, robust=True, options={"hidden_sizes": [4]}).spec
+    assert (chosen.aggregation.rule, chosen.data.options["hidden_sizes"]) == ("closest_majority", [4])
