@@ -21,6 +21,8 @@ class Rule(Enum):
     CLOCK = "clock"
     HOURS = "hours"
     TASKS = "tasks"
+    EXPIRED = "expired"
+    ROUNDS = "rounds"
     BASE_MODELS = "base_models"
     PRECISIONS = "precisions"
     TRAINERS = "trainers"
@@ -61,6 +63,8 @@ _PUBLIC_MESSAGES = {
     Rule.CLOCK: "the hospital's clock was set back, so its budgets cannot be counted",
     Rule.HOURS: "the policy permits no work at this time",
     Rule.TASKS: "the hospital has not approved this task; its staff can run `collegium hospital approve`",
+    Rule.EXPIRED: "the hospital's approval of this task has expired; its staff can approve it again",
+    Rule.ROUNDS: "the task exceeds the rounds that the hospital approved; its staff can approve more",
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this trainer",
@@ -83,7 +87,7 @@ _PUBLIC_MESSAGES = {
     Rule.WORKERS: "the site's workers did not start, or do not support this task; the hospital's staff can "
     "run `collegium hospital doctor`",
     Rule.GRADIENTS: "the policy does not permit gradient averaging, or not with batches this small",
-    Rule.PRIVACY: "the task lacks the differential privacy that it states or that the policy requires, or "
+    Rule.PRIVACY: "the task lacks the differential privacy that it states or that the data set requires, or "
     "the records name no patients",
     Rule.PRIVACY_BUDGET: "the privacy budget of the task or hospital is spent, or unknown after a restore",
     Rule.SECURE_AGGREGATION: "the task, the hospitals or their keys do not meet the policy's conditions for "

@@ -1,7 +1,7 @@
 """The table of settings that cannot be combined.
 
-A task spec, a hospital's policy, its workers and a network's server each name the features that they use, and
-look them up here. Running this module prints `docs/reference/incompatible-settings.md`.
+A task spec, a hospital's workers and a network's server each name the features that they use, and look
+them up here. Running this module prints `docs/reference/incompatible-settings.md`.
 """
 
 import sys
@@ -60,8 +60,6 @@ class Feature(Enum):
     FLOAT32 = "a causal language model in float32", ""
     BATCH_NORM = "batch normalization", ""
     # Of a hospital.
-    SHARED_GRADIENTS = "share_gradients in a policy", "share_gradients"
-    REQUIRED_PRIVACY = "privacy in that policy", "privacy"
     WORKERS = "training on workers", "workers"
     FSDP = "fsdp", "workers.strategy"
     FLASH_ATTENTION = "flash_attention_2", "attn_implementation"
@@ -113,7 +111,6 @@ CONFLICTS = (
     Conflict((_F.NETWORK_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "mean", or equal weights'),
     Conflict((_F.VOTE_LIMIT, _F.PRIVACY), "one patient would displace others; remove it"),
     Conflict((_F.STRATUM_WEIGHTS, _F.PRIVACY), 'frequencies depend on the data; use "examples"'),
-    Conflict((_F.SHARED_GRADIENTS, _F.REQUIRED_PRIVACY), "gradients get no noise; set it to false"),
     # Between networks
     Conflict((_F.UPDATE_SPACE, _F.OTHER_MODEL), 'use "factors"'),
     Conflict((_F.UPDATE_SPACE, _F.FREEZE_A), 'use "factors", which is then exact'),
@@ -142,9 +139,9 @@ def render_reference() -> str:
     lines = [
         "# Incompatible settings\n",
         "<!-- Generated from contracts/task/compatibility.py. Do not edit. -->\n",
-        "Collegium refuses these combinations. A conflict within a [task spec](task-spec.md) or a",
-        "[policy](hospital-policy.md) is reported when the file is read. One between a task and a model, a",
-        "hospital's workers or a network is reported where they meet.\n",
+        "Collegium refuses these combinations. A conflict within a [task spec](task-spec.md) is reported",
+        "when the file is read. One between a task and a model, a hospital's workers or a network is",
+        "reported where they meet.\n",
         "| Setting | Key | Cannot be combined with | Reason or remedy |",
         "|---|---|---|---|",
     ]

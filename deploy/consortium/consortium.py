@@ -18,7 +18,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.network import Network
 from tier_local.site.policy.schema import Policy, read_policy
-from tier_local.site.simulated import create_simulated_hospital, find_opt_ins
+from tier_local.site.simulated import create_simulated_hospital, describe_simulated_consent, find_opt_ins
 
 MIN_NETWORKS = 2
 
@@ -113,6 +113,11 @@ class Consortium:
         return {
             site: read_policy(self.layout.policy_file(network, site)) for site in self.data_folders[network]
         }
+
+    def describe_consent(self) -> str:
+        """Say that the hospitals approved the task, and whether they had to waive differential privacy."""
+        policy, *_ = self.read_policies(next(iter(self.networks))).values()
+        return describe_simulated_consent(policy, self.task.spec)
 
     def list_relaxed_rules(self) -> list[str]:
         """Describe where the terms or any hospital's policy file are weaker than the defaults."""

@@ -5,7 +5,6 @@ Every difference is reported unless it is known to be stricter, so a new rule ca
 
 import json
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 from contracts.protocol.terms import DEFAULT_TOLERANCE_MICRONATS, Terms
@@ -15,9 +14,13 @@ from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Policy, parse_policy
 
 _NOT_RULES = frozenset(
-    {"rounds", "early_stopping_rounds", "min_improvement_micronats", "gate", "tasks", "plugins", "peers"}
+    {"rounds", "early_stopping_rounds", "min_improvement_micronats", "gate"}
+    | {"grants", "datasets", "plugins", "peers"}
 )
-"""Settings that every consortium chooses: a task's length and treasury, and its approvals and keys."""
+"""Settings that every consortium chooses: a task's length and treasury, and its approvals and keys.
+
+A waiver of differential privacy follows from the task, and `Consortium.describe_consent` reports it.
+"""
 
 
 def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]:
@@ -40,7 +43,7 @@ def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]
 
 def list_relaxed_policy(policy: Policy) -> list[str]:
     """Describe the rules of a hospital's policy that are weaker than those of a new hospital."""
-    default = parse_policy(json.dumps(build_default_policy(policy.site, Path(policy.datasets[0].folder))))
+    default = parse_policy(json.dumps(build_default_policy(policy.site)))
     # Unlike `model_dump`, this keeps the fields that are empty.
     return list(_compare("policy", *json.loads(json.dumps([default, policy], default=dict))))
 
@@ -60,4 +63,4 @@ def _is_stricter(name: str, default: Any, value: Any) -> bool:
         return True
     if name.startswith("min_") or name == "voters":
         return bool(value > default)
-    return name.startswith(("max_", "tolerance")) and value is not None and bool(value < default)
+    return name.startswith(("max_", "tolerance", "delta")) and value is not None and bool(value < default)

@@ -110,6 +110,7 @@ def simulate(
             layout.folder, built.spec, model_cache=cache, columns=task.columns, relaxed_rules=relaxed
         )
         on_error.pop_all()
+    print_status(consortium.describe_consent())
     try:
         with closing(_play(consortium, malicious, deployed=deployed)) as results:
             for result in results:

@@ -102,7 +102,7 @@ def demo(
         str | None,
         typer.Option(
             metavar="SPEC_DIGEST",
-            help="Approve another task at all hospitals of a run that was started with --keep.",
+            help="Approve another task, with a waiver, at all hospitals of a run started with --keep.",
             rich_help_panel=_EXISTING,
         ),
     ] = None,
@@ -118,7 +118,8 @@ def demo(
         raise bad_input("--private works with neither --data nor --baselines", "bad_usage")
     require_anvil()
     if approve_task is not None:
-        typer.echo(f"Approved at {approve_at_all_hospitals(RunLayout(out), approve_task)} hospitals.")
+        count = approve_at_all_hospitals(RunLayout(out), approve_task)
+        typer.echo(f"{count} hospitals approved the task, and waived differential privacy for their records.")
         return
     if reopen:
         _reopen(out)
@@ -208,14 +209,14 @@ def _reopen(folder: Path) -> None:
 
 
 def approve_at_all_hospitals(layout: RunLayout, spec_digest: str) -> int:
-    """Approve a task at every hospital of a run, and return how many hospitals there are."""
-    from tier_local.site.policy.approval import approve_task
+    """Approve a task and waive differential privacy at every hospital of a run, and count the hospitals."""
+    from tier_local.site.simulated import approve_simulated_task
 
     files = list(layout.folder.glob(str(layout.policy_file("*", "*").relative_to(layout.folder))))
     if not files:
         raise bad_input(f"{layout.folder} has no hospitals: pass a run's folder as --out", "no_run")
     for file in files:
-        approve_task(file, spec_digest)
+        approve_simulated_task(file, spec_digest, None)
     return len(files)
 
 

@@ -95,6 +95,7 @@ class DemoRun:
         """
         start_s = time.monotonic()
         running = self.start()
+        self.console.print(running.consortium.describe_consent(), markup=False)
         spec, layout, cache = running.consortium.task.spec, self.layout, self.options.model_cache
         base_model = model_cache.find(spec.base_model, cache)
         run = Run.create(
@@ -212,9 +213,6 @@ class DemoRun:
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:
             policy["min_group_records"] = 1
-        if (privacy := task.spec.privacy) is not None:
-            limits = {"max_epsilon_per_task": privacy.epsilon, "max_total_epsilon": 2 * privacy.epsilon}
-            policy["privacy"] = {"unit": privacy.unit, "delta": privacy.delta, **limits}
         found = find_hospitals(layout.data)
         folders = {name: found[name] for name in self.profile.networks}
         return Consortium.create(task, folders, layout, self.options.model_cache, policy=policy)

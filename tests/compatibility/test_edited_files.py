@@ -40,7 +40,9 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "network.toml": (NODE, Network.read),
     "hospital.toml": (render_settings(HOSPITAL), HospitalSettings.read),
     "policy.json": (
-        json.dumps(build_default_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
+        json.dumps(
+            build_default_policy("nord") | {"kill_switch_file": "STOPP Süd"}, indent=2, ensure_ascii=False
+        ),
         read_policy,
     ),
     "draft.json": (DRAFT.read_text(), lambda file: Task.load(file).spec),

@@ -254,12 +254,11 @@ def test_invite_to_round_works_after_moving_the_folders(
     register_node(consortium.rig.client_home, statement["node"], statement["flower_key"])
     running = at_node.start("node", "start")
 
-    # The policy still names the records' old folder, and there are no held-out records.
+    # There are no held-out records.
     output = at_site.collegium("hospital", "doctor", exit_code=1)
-    assert "FAILED policy" in output
     assert "FAILED records for voting" in output
     policy = carried / "site" / "policy" / "policy.json"
-    policy.write_text(policy.read_text().replace(str(made_at), str(carried)), "utf-8-sig", newline="\r\n")
+    policy.write_text(policy.read_text(), "utf-8-sig", newline="\r\n")
     shutil.copy(
         carried / "site" / "Befunde ä" / "train.jsonl", carried / "site" / "Befunde ä" / "heldout.jsonl"
     )
@@ -281,7 +280,8 @@ def test_invite_to_round_works_after_moving_the_folders(
     assert re.search("FAILED nord:.*rule tasks", at_node.collegium(*approve, exit_code=3))
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]
-    at_site.collegium("hospital", "approve", offered["digest"], "--yes")
+    at_site.collegium("hospital", "waive", "default", "--yes")
+    at_site.collegium("hospital", "approve", offered["digest"], "--dataset", "default", "--yes")
     output = at_node.collegium(*approve, exit_code=3)
     assert re.search("FAILED nord:.*hospital fetch-model", output)
     assert "fetch-model --path FOLDER" in at_site.collegium("hospital", "doctor", exit_code=1)

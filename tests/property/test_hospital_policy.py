@@ -19,6 +19,7 @@ from tests.support.local_policies import (
     make_private,
     make_spec,
     make_tensors,
+    policy_fields,
 )
 from tier_local.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import DAY_S
@@ -55,32 +56,20 @@ windows = st.builds(
 )
 policies = st.builds(
     lambda tasks, base_models, precisions, trainers, uses, steps, hours: {
-        "schema": "collegium.policy/1",
-        "site": "hospital-1",
         "tasks": tasks,
+        "grant": {"uses": uses},
         "base_models": base_models,
         "precisions": precisions,
         "trainers": trainers,
-        "max_completion_tokens": None,
-        "datasets": [{"folder": "/records", "uses": uses}],
         "work": {
             "max_steps_per_round": steps,
             "max_epochs_per_round": None,
             "max_steps_per_day": None,
             "max_steps_per_task": None,
         },
-        "resources": {"max_memory_bytes": None, "gpu_memory_fraction": None},
         "hours": hours,
-        "min_records": 1,
-        "min_group_records": 1,
-        "max_replies_per_day": None,
-        "privacy": None,
-        "share_gradients": False,
-        "share_error_messages": False,
-        "share_egress_summary": False,
-        "kill_switch_file": "STOP",
     },
-    allowlists(DIGESTS),
+    st.lists(st.sampled_from(DIGESTS), max_size=3),
     allowlists(DIGESTS),
     allowlists(PRECISIONS),
     allowlists(TRAINERS),
@@ -104,7 +93,7 @@ moments = st.integers(0, 7 * DAY_S - 1).map(lambda second: MONDAY.timestamp() + 
 
 
 def parse_policy(fields: dict[str, Any]) -> Policy:
-    return Policy.model_validate_json(json.dumps(fields))
+    return Policy.model_validate_json(json.dumps(policy_fields(**fields)))
 
 
 def violated_rules(policy: Policy, request: Work, now_unix_s: float) -> set[str]:
@@ -120,8 +109,7 @@ def tighten(fields: dict[str, Any], how: str) -> dict[str, Any]:
         listed, choices = fields[how], LISTS[how]
         return fields | {how: choices[:1] if listed == "any" else listed[:1]}
     if how == "uses":
-        uses = fields["datasets"][0]["uses"][:1]
-        return fields | {"datasets": [{"folder": "/records", "uses": uses}]}
+        return fields | {"grant": {"uses": fields["grant"]["uses"][:1]}}
     if how == "steps":
         steps = fields["work"]["max_steps_per_round"]
         return fields | {"work": fields["work"] | {"max_steps_per_round": max(1, (steps or 100) // 2)}}
@@ -136,7 +124,9 @@ def test_a_tighter_policy_never_permits_more(
     fields: dict[str, Any], request: Work, now_unix_s: float, how: str
 ) -> None:
     looser, tighter = parse_policy(fields), parse_policy(tighten(fields, how))
-    assert violated_rules(looser, request, now_unix_s) <= violated_rules(tighter, request, now_unix_s)
+    before, after = (violated_rules(each, request, now_unix_s) for each in (looser, tighter))
+    # A task that has lost its grant has no uses to check.
+    assert before - ({"datasets"} if "tasks" in after else set()) <= after
 
 
 @settings(deadline=None)

@@ -7,6 +7,7 @@ import torch
 from collegium.system.checks import Check
 from contracts.task import TaskSpec
 from tests.support.chat_task import ChatTask
+from tests.support.local_policies import approve_if_open, policy_fields
 from tests.support.one_hospital import make_site
 from tests.support.task_specs import changed
 from tier_local.devices import AttnImplementation
@@ -29,14 +30,15 @@ ADAPTERS: dict[str, dict[str, int]] = {
 
 
 def make_hospital(folder: Path, device: str, **resources: float | None) -> HospitalSettings:
-    """Set up a hospital with records and the initial policy, but with any task approved."""
+    """Set up a hospital with records and the initial policy, but with a waiver and `ANY_TASK` approved."""
     records = make_site(folder, "builtin").data_folder
     values = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": records}
     hospital = init_hospital(folder / "hospital.toml", render_settings(values | {"device": device}))
     limits = {"max_memory_bytes": None, "gpu_memory_fraction": 1.0} | resources
+    approval = {name: policy_fields()[name] for name in ("grants", "datasets")}
     write_policy(
         hospital.policy_file,
-        build_default_policy(hospital.name, records) | {"tasks": "any", "resources": limits},
+        build_default_policy(hospital.name) | approval | {"resources": limits},
     )
     hospital.site_file().progress_file.parent.mkdir(exist_ok=True)
     return hospital
@@ -44,6 +46,8 @@ def make_hospital(folder: Path, device: str, **resources: float | None) -> Hospi
 
 def run_doctor(hospital: HospitalSettings, spec: TaskSpec | None = None) -> dict[str, Check]:
     """Return the doctor's checks by name."""
+    if spec is not None:
+        approve_if_open(hospital.policy_file, spec)
     return {
         each.name: each for each in hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), spec)
     }

@@ -16,8 +16,9 @@ from typing import Any
 import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
+from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
-from tests.support.local_policies import policy_fields
+from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.nvflare.admin_session import admin_session
 from tier_local.provisioning.hospital import HospitalSettings
@@ -73,6 +74,11 @@ class Federation:
     def change_policy(self, site: str, **changes: Any) -> None:
         """Rewrite a hospital's policy as the default plus ``changes``."""
         write_policy(self.world, site, **changes)
+
+    def approve(self, spec: TaskSpec) -> None:
+        """Approve another task at every hospital, until its policy is changed."""
+        for site in self.sites:
+            approve_if_open(self.policy_file(site), spec)
 
     def site_file(self, site: str) -> SiteFile:
         """Load a hospital's site file."""
@@ -187,12 +193,13 @@ def policy_folder(world: LocalWorld, site: str) -> Path:
 
 
 def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
-    """Write a permissive policy for a hospital's own records, overridden by ``changes``."""
+    """Write a permissive policy that approves the world's task, overridden by ``changes``."""
     folder = policy_folder(world, site)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    records = {"folder": str(world.hospital(_number(site))), "uses": ["train", "evaluate"]}
     file = folder / "policy.json"
-    file.write_text(json.dumps(policy_fields(folder, site=site, datasets=[records]) | changes))
+    file.write_text(
+        json.dumps(policy_fields(**{"tasks": [ANY_TASK, world.spec.digest], "site": site} | changes))
+    )
     file.chmod(0o600)
     return file
 

@@ -3,9 +3,10 @@
 import json
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 from contracts.job import JobKind
+from contracts.task import TaskSpec
 from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
@@ -13,6 +14,7 @@ from tests.support.one_hospital import run_request
 from tier_local.hospital.operations import Hospital
 from tier_local.messages import Meta
 from tier_local.runners.commands import read_spec
+from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.tasks.task import Task
 
@@ -46,15 +48,26 @@ class Site:
         file = home / "hospital.toml"
         set_settings(file, name="north", network="aurora", ca_fingerprint="00" * 32, data_folder="records")
         self.hospital = Hospital.load(file)
-        write_policy(self.hospital.settings.policy_file, build_default_policy("north", home / "records"))
+        write_policy(self.hospital.settings.policy_file, build_default_policy("north"))
 
     def run(self, *arguments: object, exit_code: int = 0) -> Any:
         return run("hospital", *arguments, "--config", self.home, exit_code=exit_code)
 
     def join(self, task: DraftedTask, dataset: str = "default", rows: Rows | None = None) -> None:
-        self.run("approve", "--spec", task.file, "--yes", "--dataset", dataset)
+        """Register records for a task, waive differential privacy if it has none, and approve all uses."""
         file = task.rows if rows is None else write_rows(self.home / "upload.jsonl", rows)
-        self.run("dataset", file, "--spec", task.file, "--register")
+        if self.hospital.read_policy().approves(task.spec.digest):
+            self.hospital.revoke_task(task.spec.digest)
+        options = ["--spec", task.file, "--dataset", dataset]
+        is_per_record = task.spec.privacy is not None and task.spec.privacy.unit == "record"
+        declared = ["--one-row-per-person"] if is_per_record else []
+        self.run("dataset", file, *options, "--register", "--revoke-others", *declared)
+        if task.spec.privacy is None:
+            self.run("waive", dataset, "--yes")
+        self.approve(task.spec, dataset)
+
+    def approve(self, spec: TaskSpec, dataset: str = "default") -> None:
+        self.hospital.approve_task(spec, build_grant(dataset, 1000, get_args(JobKind)))
 
     def request(self, task: DraftedTask, kind: JobKind) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})

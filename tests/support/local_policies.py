@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,8 +19,11 @@ from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.data.records import Record
+from tier_local.errors import PolicyRefusalError
 from tier_local.kinds.base import EncodedDataset
 from tier_local.site.permit import Permit, SitePolicy
+from tier_local.site.policy.approval import approve_task
+from tier_local.site.policy.schema import read_policy
 from tier_local.site.records import RecordCache
 from tier_local.site.settings import SiteFile
 
@@ -31,8 +35,10 @@ MANIFEST = Manifest(
         TensorSpec(name="layer.b", dtype="F16", shape=(7,)),
     )
 )
+ANY_TASK = "0x" + "aa" * 32
+"""Stands in a test's policy for every task: `approve_if_open` copies its grant."""
+GRANT = {"dataset": "default", "uses": ["train", "evaluate"], "rounds": 1000, "expires_unix_s": 10**11}
 PRIVACY_LIMITS = {
-    "unit": "record",
     "delta": 1e-5,
     "max_epsilon_per_task": 8.0,
     "max_total_epsilon": 12.0,
@@ -74,17 +80,29 @@ def make_spec(**training: Any) -> TaskSpec:
     return task_spec(MANIFEST, name="guarded", training=wanted)
 
 
-def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
-    """A policy that permits everything on ``folder``/records."""
+def policy_fields(
+    tasks: Iterable[str] = (ANY_TASK,),
+    grant: dict[str, Any] | None = None,
+    privacy: dict[str, Any] | None = None,
+    **changes: Any,
+) -> dict[str, Any]:
+    """A policy that permits everything on the records in the data folder.
+
+    Args:
+        tasks: The digests of the approved tasks.
+        grant: Changes to their grants.
+        privacy: The limits. Without them, differential privacy is waived.
+        changes: Other fields.
+    """
     return {
-        "schema": "collegium.policy/1",
+        "schema": "collegium.policy/2",
         "site": "hospital-1",
-        "tasks": "any",
+        "grants": dict.fromkeys(tasks, GRANT | (grant or {})),
+        "datasets": {"default": {"one_row_per_person": True, "privacy_waived": privacy is None}},
         "base_models": "any",
         "precisions": "any",
         "trainers": "any",
         "max_completion_tokens": None,
-        "datasets": [{"folder": str(folder / "records"), "uses": ["train", "evaluate"]}],
         "work": {
             "max_steps_per_round": None,
             "max_epochs_per_round": None,
@@ -96,12 +114,20 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
         "min_records": 1,
         "min_group_records": 1,
         "max_replies_per_day": None,
-        "privacy": None,
+        "privacy": privacy or PRIVACY_LIMITS,
         "share_gradients": False,
         "share_error_messages": True,
         "share_egress_summary": False,
         "kill_switch_file": "STOP",
     } | changes
+
+
+def approve_if_open(policy_file: Path, spec: TaskSpec) -> None:
+    """Approve a task if the policy is valid and approves `ANY_TASK`."""
+    with suppress(PolicyRefusalError):
+        grants = read_policy(policy_file).grants
+        if ANY_TASK in grants and spec.digest not in grants:
+            approve_task(policy_file, spec.digest, grants[ANY_TASK])
 
 
 @dataclass
@@ -123,7 +149,8 @@ class Hospital:
 
     def permit(self, **changes: Any) -> "Hospital":
         """Rewrite the policy as the permissive default plus ``changes``."""
-        self.policy_file.write_text(json.dumps(policy_fields(self.folder, **changes)))
+        fields = policy_fields(**{"tasks": [ANY_TASK, self.spec.digest]} | changes)
+        self.policy_file.write_text(json.dumps(fields))
         self.policy_file.chmod(0o600)
         return self
 
@@ -144,6 +171,7 @@ class Hospital:
 
     def admit(self, use: JobKind = "train", **fields: Any) -> Permit:
         """Return the permit for a request; see `build_request`."""
+        approve_if_open(self.policy_file, self.spec)
         return self.policy.admit(build_request(self.spec, use, **({"parent_digest": PARENT_DIGEST} | fields)))
 
     def store(self, texts: Iterable[str]) -> None:

@@ -12,7 +12,7 @@ from contracts.job import PARENT, JobKind
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
-from tests.support.local_policies import policy_fields
+from tests.support.local_policies import approve_if_open, policy_fields
 from tests.support.local_world import draft
 from tests.support.replies import decode_failure, decode_success
 from tests.support.site_requests import build_request
@@ -46,7 +46,7 @@ def make_site(folder: Path, trainer: str, plugin: str | None = None) -> SiteFile
     (folder / "records").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
         (folder / "records" / name).write_text((json.dumps(record) + "\n") * RECORDS)
-    policy = policy_fields(folder, trainers=[trainer], plugins=[plugin] if plugin else [])
+    policy = policy_fields(trainers=[trainer], plugins=[plugin] if plugin else [])
     (folder / "policy.json").write_text(json.dumps(policy))
     return SiteFile(
         site="hospital-1",
@@ -68,6 +68,7 @@ def run_request(
     cache: SiteCache | None = None,
 ) -> Meta:
     """Have the hospital train or evaluate the adapter ``parent``, and return its reply."""
+    approve_if_open(site.policy_file, spec)
     transport = TransportDouble()
     offered = publish_chunks(
         transport, spec.manifest.iter_chunks(spec.manifest.decode(parent)), site.data_folder.parent

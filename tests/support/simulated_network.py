@@ -48,13 +48,12 @@ class SimulatedNetwork:
         self.hospitals = {
             f"hospital-{number}": Hospital(folder / f"h{number}") for number in range(1, len(rows) + 1)
         }
-        for (name, hospital), own in zip(self.hospitals.items(), rows, strict=True):
+        for hospital, own in zip(self.hospitals.values(), rows, strict=True):
             for file in ("train.jsonl", "heldout.jsonl"):
                 write_rows(
                     hospital.folder / "records" / file,
                     (row if row.keys() & {"messages", "fields"} else {"fields": row} for row in own),
                 )
-            self.permit(name)
         draft = draft | {
             "plugin": self.plugin and self.plugin.wheel.digest,
             "training": draft["training"] | training,
@@ -63,6 +62,7 @@ class SimulatedNetwork:
         self.spec = Task.load(folder / "draft.json", cache).build(folder).spec
         self.spec_file, self.initial = folder / "task.json", folder / "adapter.safetensors"
         self.trained = folder / "out" / "adapter.safetensors"
+        self.permit()
         self.configure()
 
     def configure(self, names: Sequence[str] = (), **settings: Any) -> None:
@@ -84,6 +84,7 @@ class SimulatedNetwork:
         """Rewrite the policies of some hospitals, or of all."""
         plugins = [self.plugin.wheel.digest] if self.plugin else []
         for name in names or self.hospitals:
+            self.hospitals[name].spec = self.spec
             self.hospitals[name].permit(**{"site": name, "plugins": plugins} | changes)
 
     def evaluate(self, round_number: int = 1, **candidates: Path) -> EvaluateReport:

@@ -7,7 +7,7 @@ from typing import Any
 
 from contracts.job import PARENT
 from contracts.task import TaskSpec
-from tests.support.local_policies import policy_fields
+from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
 from tests.support.local_world import LocalWorld
 from tests.support.replies import decode_success
 from tests.support.site_requests import build_request
@@ -36,9 +36,8 @@ class TrainingSite:
 
     def permit(self, **changes: Any) -> None:
         """Write a permissive policy with `changes`; `work` needs only the limits that are set."""
-        datasets = [{"folder": str(self.world.hospital(1)), "uses": ["train", "evaluate"]}]
-        fields = policy_fields(self.world.folder, datasets=datasets)
-        fields |= changes | {"work": fields["work"] | changes.get("work", {})}
+        work = policy_fields()["work"] | changes.get("work", {})
+        fields = policy_fields([ANY_TASK, self.spec.digest], **changes | {"work": work})
         (self.world.folder / "policy.json").write_text(json.dumps(fields))
 
     def request(self, inner_round: int = 1, **changes: Any) -> Meta:
@@ -53,6 +52,7 @@ class TrainingSite:
             policy_file=folder / "policy.json",
             state_folder=self.state,
         )
+        approve_if_open(site.policy_file, spec)
         parent = spec.manifest.decode(self.world.initial_adapter_file.read_bytes())
         adapters = {PARENT: publish_chunks(self.transport, spec.manifest.iter_chunks(parent), folder)}
         request = build_request(spec, inner_round=inner_round, **({"adapters": adapters} | changes))

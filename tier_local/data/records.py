@@ -9,6 +9,7 @@ Errors name the file, the line and the problem. They never quote a record, becau
 """
 
 import codecs
+import hashlib
 import json
 import re
 import unicodedata
@@ -17,13 +18,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 from uuid import UUID
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
+from contracts.digests import digest_chunks, format_digest, sha256_digest
 from contracts.sanitize import sanitize_line
 from contracts.task.data import Data, get_strata
 from contracts.task.privacy import PrivacyUnit
@@ -276,6 +278,31 @@ def export_record(record: Record, data: Data) -> dict[str, Any]:
 def names_patients(path: Path) -> bool:
     """Return whether any line of a file names its patient. Raises `InvalidInputError` if it is unreadable."""
     return any(_read(path, lambda line: bool(re.search(rb'"patient"\s*:\s*"[0-9a-f]{32}"', line))).values())
+
+
+def hash_record_files(folder: Path) -> str | None:
+    """Return a digest of a data set's files, or None if it has none. Unchanged files are read only once."""
+    digests = {}
+    for name in RECORD_FILES:
+        with suppress(FileNotFoundError):
+            status = (folder / name).stat()
+            digests[name] = _hash_file(folder / name, (status.st_ino, status.st_size, status.st_ctime_ns))
+    return _combine_digests(digests) if digests else None
+
+
+def hash_record_lines(files: Mapping[str, Iterable[bytes]]) -> str:
+    """Return what `hash_record_files` will, once these lines, with their line ends, are in these files."""
+    return _combine_digests({name: digest_chunks(lines) for name, lines in files.items()})
+
+
+def _combine_digests(digests: Mapping[str, str]) -> str:
+    return sha256_digest(json.dumps(digests, sort_keys=True).encode())
+
+
+@lru_cache(maxsize=64)
+def _hash_file(path: Path, _version: object) -> str:
+    with path.open("rb") as file:
+        return format_digest(hashlib.file_digest(file, "sha256").digest())
 
 
 def group_by_unit(records: Iterable[Record], unit: PrivacyUnit) -> list[list[int]]:

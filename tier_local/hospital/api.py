@@ -42,17 +42,20 @@ from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, StrictInteger
 from contracts.digests import Digest
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.data.records import InvalidRecordError, parse_record
 from tier_local.evaluation.results import Evaluation
 from tier_local.files import mmap_file
+from tier_local.hospital.datasets import Waiver
 from tier_local.hospital.operations import (
     EXPORT_FILE,
     DatasetSummary,
     Hospital,
     HospitalStatus,
     PluginSummary,
+    Registration,
     TaskReview,
     TaskSummary,
     Withdrawal,
@@ -63,10 +66,10 @@ from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.provisioning import hospital as provisioning
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.approval import build_grant, count_planned_rounds
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport
-from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
+from tier_local.site.policy.schema import MAX_POLICY_BYTES, ROOT_DATASET, DatasetName, Grant, Policy
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
@@ -97,6 +100,31 @@ OfferDep = Annotated[TaskSpec, Depends(_find_offer)]
 LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 
 
+def _plan_grant(
+    spec: OfferDep,
+    dataset: Annotated[DatasetName | None, Query(description="The data set that the task gets.")] = None,
+    use: Annotated[list[JobKind] | None, Query(description="Default: train and evaluate.")] = None,
+    rounds: Annotated[int | None, Query(description="Default: as in the spec, or else 5.")] = None,
+    days: Annotated[int | None, Query(description="Days until the approval expires. Default: 90.")] = None,
+) -> Grant | None:
+    if dataset is not None:
+        return build_grant(dataset, count_planned_rounds(spec) if rounds is None else rounds, use, days)
+    if (use, rounds, days) != (None, None, None):
+        raise bad_input("use, rounds and days need a dataset", "no_dataset")
+    return None
+
+
+GrantDep = Annotated[Grant | None, Depends(_plan_grant)]
+
+
+class WaiverRequest(BaseModel):
+    """Confirms that the disclosure with this digest was read."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    disclosure_digest: Digest
+
+
 class WithdrawalRequest(BaseModel):
     """Patients by their identifier, or records by their content or line in `train.jsonl` or `heldout.jsonl`.
 
@@ -112,7 +140,7 @@ class WithdrawalRequest(BaseModel):
     records: list[dict[str, Any]] = []
     lines: LineNumbers = []
     heldout_lines: LineNumbers = []
-    dataset: DatasetName = DEFAULT_DATASET
+    dataset: DatasetName = ROOT_DATASET
     dry_run: StrictBool = False
 
 
@@ -161,15 +189,24 @@ def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[TaskSummary
 
 
 @read.get("/v1/tasks/{digest}")
-def review_task(spec: OfferDep, hospital: HospitalDep) -> TaskReview:
-    """Describe what an offered task would do with the records, and its risks."""
-    return hospital.review_task(spec)
+def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskReview:
+    """Describe what an offered task would do with the records, and its risks.
+
+    With the parameters of an approval, the description includes what that would grant.
+    """
+    return hospital.review_task(spec, grant)
 
 
 @policy.put("/v1/tasks/{digest}/approval")
-def approve_task(spec: OfferDep, hospital: HospitalDep, dataset: DatasetName | None = None) -> TaskReview:
-    """Let an offered task use the records. `dataset` maps it to a new or existing named data set."""
-    hospital.approve_task(spec.digest, dataset)
+def approve_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep, context: ContextDep) -> TaskReview:
+    """Grant an offered task some uses of one data set, new or existing. `dataset` is required.
+
+    This replaces any earlier approval. A task without differential privacy first needs a waiver.
+    """
+    if grant is None:
+        raise bad_input("name the data set that the task gets: ?dataset=NAME", "no_dataset")
+    context.audit(grant.model_dump_json())
+    hospital.approve_task(spec, grant)
     return hospital.review_task(spec)
 
 
@@ -200,6 +237,13 @@ async def upload_dataset(
         list[str] | None, Query(description="Assigns a column, as ROLE=NAME.", examples=[["prompt=Question"]])
     ] = None,
     register: Annotated[bool, Query(description="Replace the records of the task's data set.")] = False,
+    one_row_per_person: Annotated[
+        bool, Query(description="Declare that no person has several records. Needs `register`.")
+    ] = False,
+    revoke_others: Annotated[
+        bool,
+        Query(description="End the data set's waiver, and its other tasks' approvals. Needs `register`."),
+    ] = False,
 ) -> Job:
     """Check a data file against an approved task, and optionally register it as the task's data set.
 
@@ -208,8 +252,11 @@ async def upload_dataset(
     await run_in_threadpool(hospital.require_approved, spec)
     if register:
         hospital.require_own_data_folder()
+    elif one_row_per_person or revoke_others:
+        raise bad_input("one_row_per_person and revoke_others need register=true")
+    choices = Registration(None, one_row_per_person, revoke_others) if register else None
     return await _start_upload_job(
-        context, lambda file: partial(hospital.check_dataset, spec, file, column or (), register=register)
+        context, lambda file: partial(hospital.check_dataset, spec, file, column or (), register=choices)
     )
 
 
@@ -283,14 +330,33 @@ def revoke_plugin(digest: Digest, hospital: HospitalDep) -> None:
 
 @read.get("/v1/datasets")
 def list_datasets(hospital: HospitalDep, paging: PagingDep) -> ListPage[DatasetSummary]:
-    """List the registered data sets, and the approved tasks that use each."""
+    """List the registered data sets, their protection, and the approved tasks that use each."""
     return paging.by_position(hospital.list_datasets())
 
 
 @operate.delete("/v1/datasets/{name}", status_code=HTTPStatus.NO_CONTENT)
 def delete_dataset(name: DatasetName, hospital: HospitalDep) -> None:
-    """Delete the records of a data set."""
+    """Delete the records of a data set. Its tasks' approvals and its waiver end."""
     hospital.delete_dataset(name)
+
+
+@read.get("/v1/datasets/{name}/waiver")
+def get_waiver(name: DatasetName, hospital: HospitalDep) -> Waiver:
+    """Read who could learn what if differential privacy were waived for a data set, new or existing."""
+    return hospital.get_protection(name).describe_waiver()
+
+
+@policy.put("/v1/datasets/{name}/waiver")
+def waive_privacy(name: DatasetName, body: WaiverRequest, hospital: HospitalDep) -> Waiver:
+    """Let approved tasks use a data set's current records without differential privacy."""
+    (protection := hospital.get_protection(name)).waive(body.disclosure_digest)
+    return protection.describe_waiver()
+
+
+@operate.delete("/v1/datasets/{name}/waiver", status_code=HTTPStatus.NO_CONTENT)
+def revoke_waiver(name: DatasetName, hospital: HospitalDep) -> None:
+    """Require differential privacy for a data set again. Work without it stops, even within a round."""
+    hospital.get_protection(name).revoke_waiver()
 
 
 @operate.post("/v1/withdrawals")

@@ -168,9 +168,9 @@ def init(
     request = [] if hospital.has_kit else _request_instructions(hospital, file, key)
     lines += [
         f"Read its policy, {hospital.policy_file}. The initial policy permits no task until you approve it.",
-        'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
+        "It requires differential privacy for every data set, unless you waive that for one.",
         *installation.describe_next_steps(*request),
-        "  collegium hospital approve    # when your network has offered a task",
+        "  collegium hospital approve --dataset NAME    # when your network has offered a task",
     ]
     data = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
     return CommandResult(data, "\n".join(lines))
@@ -246,36 +246,76 @@ def approve(
     spec_file: Annotated[
         Path | None, typer.Option("--spec", help="A task.json, instead of an offered task.")
     ] = None,
+    *,
     dataset: Annotated[
-        str | None, typer.Option(help="Name of the data set, new or existing, that the task uses.")
+        str,
+        typer.Option(help="The data set, new or existing, that the task gets; `default` is the data folder."),
+    ],
+    use: Annotated[
+        list[str] | None,
+        typer.Option(help="train, evaluate or statistics. Repeatable. Default: train and evaluate."),
     ] = None,
+    rounds: Annotated[
+        int | None, typer.Option(help="The rounds in the task's terms. Default: as in its spec, or else 5.")
+    ] = None,
+    days: Annotated[int | None, typer.Option(help="Days until the approval expires. Default: 90.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --spec.")] = False,
     config: ConfigOption = None,
 ) -> CommandResult:
     """Show what a task does with your records and what it risks, and approve it if you agree.
 
-    DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
+    DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown. Approving a task
+    again replaces its approval. A task without differential privacy first needs `collegium hospital waive`.
     """
+    from tier_local.site.policy.approval import build_grant, count_planned_rounds
+    from tier_local.site.policy.description import summarize_grant
+
     spec = read_spec_option(spec_file)
     hospital = open_hospital(config)
     digest = None if digest is None else _parse_digest(digest)
     if yes and digest is None and spec_file is None:
         raise bad_input("--yes needs DIGEST or --spec: otherwise the server would choose what you approve")
-    review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
-    if digest not in (None, review.digest):
-        raise bad_input(f"{spec_file} has the digest {review.digest}, not {digest}: ask the task's author")
+    spec, settings = spec or hospital.find_offer(digest), hospital.settings
+    if digest not in (None, spec.digest):
+        raise bad_input(f"{spec_file} has the digest {spec.digest}, not {digest}: ask the task's author")
+    grant = build_grant(dataset, count_planned_rounds(spec) if rounds is None else rounds, use, days)
+    review = hospital.review_task(spec, grant)
     warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
-    print_status("\n".join([*review.description, f"Data set:    {dataset or review.dataset}", "", *warnings]))
-    if not yes and (review.status != "approved" or dataset not in (None, review.dataset)):
-        print_status("Compare the digest with the one that the consortium's council signed.")
-        _confirm(f"let {review.name} use the records of {settings.name}", "--yes")
-    hospital.approve_task(review.digest, dataset)
-    audit_command(hospital.file, f"approve task {review.digest}" + (f" on {dataset}" if dataset else ""))
-    if hospital.read_policy().tasks == "any":
-        message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
+    print_status("\n".join([*review.description, "", *warnings]))
+    hospital.require_approvable(spec, grant)
+    if not yes:
+        print_status("Compare the digest and the rounds with those that the consortium's council signed.")
+        _confirm(f"let {review.name} use the data set {dataset} of {settings.name}", "--yes")
+    hospital.approve_task(spec, grant)
+    audit_command(hospital.file, f"approve task {spec.digest}: {summarize_grant(grant)}")
+    data = review.model_dump(include={"name", "digest", "warnings"}) | {"grant": grant.model_dump()}
+    return CommandResult(data, f"{review.name} is approved: {spec.digest}.{_restart_hint(settings)}")
+
+
+@app.result_command("waive")
+def waive(
+    dataset: Annotated[str, typer.Argument(help="The name of a data set, new or existing.")],
+    hospital: HospitalDep,
+    revoke: Annotated[bool, typer.Option("--revoke", help="End the waiver, even within a round.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+) -> CommandResult:
+    """Show who could learn what without differential privacy, and waive it for a data set if you agree."""
+    protection = hospital.get_protection(dataset)
+    if revoke:
+        protection.revoke_waiver()
+        audit_command(hospital.file, f"revoke the waiver for data set {dataset}")
+        message = f"{dataset} requires differential privacy again."
     else:
-        message = f"{review.name} is approved: {review.digest}.{_restart_hint(settings)}"
-    return CommandResult(review.model_dump(include={"name", "digest", "warnings"}), message)
+        waiver = protection.describe_waiver()
+        print_status("\n".join(waiver.disclosure))
+        if not yes:
+            _confirm(f"waive differential privacy for the patients in {dataset}", "--yes")
+        protection.waive(waiver.disclosure_digest)
+        audit_command(hospital.file, f"waive differential privacy for data set {dataset}")
+        message = f"Differential privacy is waived for {dataset}."
+    return CommandResult(
+        protection.describe_waiver().model_dump(), message + _restart_hint(hospital.settings)
+    )
 
 
 @app.result_command("revoke")
@@ -301,13 +341,14 @@ def refuse(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
 @app.result_command("tasks")
 def tasks(hospital: HospitalDep) -> CommandResult:
     """List the tasks that the network offered, newest first, and those that you approved."""
-    from tier_local.site.policy.description import ANY_TASK_WARNING
+    from tier_local.site.policy.description import summarize_grant
 
-    rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
-    lines = [f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip() for row in rows]
-    if is_any:
-        lines.append(f"The policy's tasks: {ANY_TASK_WARNING}.")
-    data = {"tasks": [row.model_dump() for row in rows], "any": is_any}
+    rows, lines = hospital.list_tasks(), []
+    for row in rows:
+        lines.append(f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip())
+        if row.grant is not None:
+            lines.append(f"{'':<8}  {summarize_grant(row.grant)}")
+    data = {"tasks": [row.model_dump() for row in rows]}
     return CommandResult(data, "\n".join(lines) or "No task was offered or approved.")
 
 
@@ -341,8 +382,17 @@ def dataset(
         Path,
         typer.Argument(help="JSON, CSV, Excel, Parquet or Arrow; a Parquet or image folder; a .sql query."),
     ],
-    register: Annotated[
-        bool, typer.Option("--register", help="Replace the records of the task's data set.")
+    register: Annotated[bool, typer.Option("--register", help="Replace the records of a data set.")] = False,
+    name: Annotated[
+        str | None,
+        typer.Option("--dataset", help="That data set. Default: the one that --spec is approved for."),
+    ] = None,
+    one_row_per_person: Annotated[
+        bool, typer.Option("--one-row-per-person", help="Declare that no person has several records.")
+    ] = False,
+    revoke_others: Annotated[
+        bool,
+        typer.Option("--revoke-others", help="End the data set's waiver, and its other tasks' approvals."),
     ] = False,
     column: Annotated[
         list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
@@ -350,34 +400,57 @@ def dataset(
     spec_file: SpecOption = None,
     config: ConfigOption = None,
 ) -> CommandResult:
-    """Check a data file against a task, and optionally register it as the task's data set."""
+    """Check a data file against a task, and optionally register it as a data set.
+
+    With --dataset and without --spec, the task is the one that is approved for that data set.
+    """
+    from tier_local.hospital.operations import Registration
     from tier_local.tasks.check_report import format_check_report
 
+    if not register and (one_row_per_person or revoke_others):
+        raise bad_input("--one-row-per-person and --revoke-others need --register")
+    if register and name is None and spec_file is None:
+        message = (
+            "--register needs --dataset or --spec: otherwise the server would choose who gets the records"
+        )
+        raise bad_input(message, "no_dataset")
+    choices = Registration(name, one_row_per_person, revoke_others) if register else None
     spec = read_spec_option(spec_file)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with nullcontext() if file.is_dir() else file.open("rb") as source:
         hospital = open_hospital(config)
         with hospital.stage_file(source, file.name) if source else nullcontext(file) as copy:
-            spec = spec or _find_latest_task(hospital)
-            report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
-            if register:
-                audit_command(hospital.file, f"register records for task {spec.digest}")
-    return CommandResult(report, format_check_report(report))
+            spec = spec or (_find_latest_task(hospital) if name is None else _find_only_task(hospital, name))
+            report = hospital.check_dataset(spec, copy, column or (), print_status, register=choices)
+    revoked = [f"Revoked: {each}." for each in report.get("revoked", ())]
+    if register:
+        audit_command(
+            hospital.file,
+            " ".join([f"register data set {report['dataset']} for task {spec.digest}", *revoked]),
+        )
+    return CommandResult(report, "\n".join([format_check_report(report), *revoked]))
 
 
 @app.result_command("datasets")
 def datasets(
     hospital: HospitalDep,
-    delete: Annotated[str | None, typer.Option(help="First delete the records of this data set.")] = None,
+    delete: Annotated[
+        str | None, typer.Option(help="First delete this data set, with its approvals.")
+    ] = None,
 ) -> CommandResult:
-    """List the registered data sets, and the approved tasks that use each."""
+    """List the registered data sets, their protection, and the approved tasks that use each."""
+    from tier_local.site.policy.description import summarize_protection
+
     if delete is not None:
         hospital.delete_dataset(delete)
         audit_command(hospital.file, f"delete data set {delete}")
-    found = hospital.list_datasets()
+    found, policy = hospital.list_datasets(), hospital.read_policy()
     lines = []
     for each in found:
-        lines.append(f"{each.name}: {each.records} records of {each.patients or 'unnamed'} patients")
+        lines.append(
+            f"{each.name}: {each.records} records of {each.patients or 'unnamed'} patients; "
+            f"{summarize_protection(policy.get_dataset(each.name))}"
+        )
         lines += (f"  {task}" for task in each.tasks)
     data = {"datasets": [each.model_dump() for each in found]}
     return CommandResult(data, "\n".join(lines) or "No data set is registered.")
@@ -570,6 +643,13 @@ def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
         raise bad_input("the network has not offered a task yet: give one with --spec")
     hospital.require_approved(spec)
     return spec
+
+
+def _find_only_task(hospital: "Hospital", dataset: str) -> "TaskSpec":
+    digests = hospital.get_protection(dataset).list_tasks(hospital.read_policy())
+    if len(digests) != 1:
+        raise bad_input(f"{len(digests)} tasks are approved for the data set {dataset}: give one with --spec")
+    return hospital.find_offer(digests[0])
 
 
 def _parse_digest(text: str) -> str:

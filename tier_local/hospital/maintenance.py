@@ -3,15 +3,18 @@
 from pathlib import Path
 from typing import BinaryIO
 
+from collegium.cli.output import print_status
 from collegium.machine.backup_archive import open_backup
 from collegium.machine.commands import run_as_owner
 from contracts.digests import ZERO_DIGEST
+from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital
 from tier_local.provisioning.kit import CONFIG_FOLDERS
 from tier_local.runners.participant import upgrade_kit
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
+from tier_local.site.policy.defaults import convert_old_policy
 from tier_local.site.policy.privacy_budget import RESTORED_FILE
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SITE_LOG_FILE
@@ -29,23 +32,8 @@ def back_up(file: Path, out: BinaryIO) -> list[str]:
     return ["It contains no records, checkpoints, models or plugins."]
 
 
-def finish_restore(file: Path, old_folder: Path) -> None:
-    """Point the policy's data sets that were in the site's old folder at the new one."""
-
-    def move(folder: Path) -> str:
-        return str(
-            file.parent / folder.relative_to(old_folder) if folder.is_relative_to(old_folder) else folder
-        )
-
-    def update_policy() -> None:
-        policy = read_policy(policy_file := HospitalSettings.read(file).policy_file)
-        datasets = tuple(
-            each.model_copy(update={"folder": move(Path(each.folder))}) for each in policy.datasets
-        )
-        replace_policy(policy_file, policy.model_copy(update={"datasets": datasets}))
-
-    if old_folder != file.parent:
-        run_as_owner(file.parent, type(None), update_policy)
+def finish_restore(_file: Path, _old_folder: Path) -> None:
+    """Do nothing: a site's files do not depend on where its folder is."""
 
 
 def upgrade(file: Path) -> dict[str, str]:
@@ -55,7 +43,8 @@ def upgrade(file: Path) -> dict[str, str]:
 
 def _write_backup(file: Path, out: BinaryIO) -> None:
     settings, home = HospitalSettings.read(file), file.parent
-    state, kill_switch = settings.state_folder, read_policy(settings.policy_file).kill_switch_file
+    state = settings.state_folder
+    kill_switch = read_policy(settings.policy_file, convert_old_policy).kill_switch_file
     with open_backup(out, "hospital", file, settings.api) as backup:
         backup.add_files(settings.policy_file)
         # A restored site starts paused, because it would train on records that were withdrawn since.
@@ -73,7 +62,19 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
 def _upgrade(file: Path) -> HospitalSettings:
     settings = HospitalSettings.read(file)
     # Not left to `init_hospital`, which would replace a missing policy with the default one.
-    read_policy(settings.policy_file)
+    _upgrade_policy(settings.policy_file)
     if settings.has_kit:
         upgrade_kit(settings.kit)
     return init_hospital(file, None)
+
+
+def _upgrade_policy(file: Path) -> None:
+    try:
+        read_policy(file)
+    except PolicyRefusalError:
+        # This raises again unless the old schema was the only fault.
+        replace_policy(file, read_policy(file, convert_old_policy))
+        print_status(
+            f"{file} now requires differential privacy for every data set, and approves no task. Approve "
+            "your tasks again with `collegium hospital approve`, and have your network do the same."
+        )

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
 
-from pydantic import BaseModel
+from pydantic import BaseModel, TypeAdapter, ValidationError
 
 import collegium
 from collegium.cli.output import bad_input
@@ -24,7 +24,6 @@ from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
-from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from tier_local.data.records import (
@@ -32,10 +31,13 @@ from tier_local.data.records import (
     RECORD_FILES,
     TRAINING_FILE,
     Record,
+    hash_record_files,
+    hash_record_lines,
     is_plain_patient_id,
 )
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
+from tier_local.hospital.datasets import DatasetProtection
 from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
@@ -48,22 +50,25 @@ from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import approval, consent, privacy_budget
-from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.resources import select_permitted_device
 from tier_local.site.policy.schema import (
+    ROOT_DATASET,
+    DatasetName,
+    Grant,
     Policy,
     find_plugin_refusal,
     parse_policy,
     read_policy,
     require_kill_switch_off,
 )
-from tier_local.site.policy.task_review import Risk, describe_task, find_risks
+from tier_local.site.policy.task_review import Risk, describe_grant, describe_task, find_risks
 from tier_local.site.records import InventoryPermit
 from tier_local.site.settings import SITE_LOG_FILE
 
 if TYPE_CHECKING:
     from tier_local.evaluation.leakage_audit import LeakageAudit
+    from tier_local.tasks.check import CheckResult
 
 EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
@@ -72,6 +77,7 @@ _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
 
 SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
+TaskStatus = Literal["pending", "approved", "expired", "refused"]
 
 
 class HospitalStatus(BaseModel):
@@ -97,8 +103,8 @@ class TaskSummary(BaseModel):
 
     digest: str
     name: str | None
-    status: Literal["pending", "approved", "refused"]
-    dataset: str
+    status: TaskStatus
+    grant: Grant | None
 
 
 class DatasetSummary(BaseModel):
@@ -107,7 +113,24 @@ class DatasetSummary(BaseModel):
     name: str
     records: int
     patients: int
+    one_row_per_person: bool
+    privacy_waived: bool
     tasks: list[str]
+
+
+@dataclass(frozen=True)
+class Registration:
+    """A hospital's choices when it registers records.
+
+    Attributes:
+        dataset: The data set whose records they replace. None is the one in the task's grant.
+        one_row_per_person: Declares that no person has several of them.
+        revoke_others: Agrees that the data set's waiver and its other tasks' grants end.
+    """
+
+    dataset: str | None = None
+    one_row_per_person: bool = False
+    revoke_others: bool = False
 
 
 class TaskReview(TaskSummary):
@@ -237,14 +260,13 @@ class Hospital:
                 new = parse_policy(json.dumps({**old.model_dump(mode="json", by_alias=True), **changes}))
             except ValueError as error:
                 raise bad_input(str(error), "invalid_policy") from None
-            # Renaming the kill switch would end a pause, and the site reads no other data folder.
-            if _get_fixed_fields(new) != _get_fixed_fields(old):
-                message = f"site, kill_switch_file and the datasets' folders can be changed only in {file}"
+            # Renaming the kill switch would end a pause.
+            if (new.site, new.kill_switch_file) != (old.site, old.kill_switch_file):
+                raise bad_input(f"site and kill_switch_file can be changed only in {file}", "invalid_policy")
+            if (new.grants, new.datasets) != (old.grants, old.datasets):
+                message = "grants and datasets change only by approving, registering and waiving"
                 raise bad_input(message, "invalid_policy")
             approval.replace_policy(file, new)
-        for digest in (spec.digest for spec in self.list_offers()) if old.tasks == "any" else old.tasks:
-            if not new.approves(digest):
-                delete_checkpoints(self.settings.state_folder, digest)
         return new
 
     def set_paused(self, is_paused: bool) -> None:
@@ -261,7 +283,7 @@ class Hospital:
         return approval.list_offered_tasks(self.settings.state_folder)
 
     def find_offer(self, digest: str | None) -> TaskSpec:
-        """Return the offered spec with this digest; without one, the newest that is pending."""
+        """Return the offered or approved spec with this digest; without one, the newest that is pending."""
         policy = self.read_policy()
         for spec in self.list_offers():
             if spec.digest == digest or (
@@ -276,41 +298,88 @@ class Hospital:
         policy, names = self.read_policy(), {spec.digest: spec.name for spec in self.list_offers()}
         return [
             self._summarize_task(digest, names.get(digest), policy)
-            for digest in dict.fromkeys([*names, *(() if policy.tasks == "any" else policy.tasks)])
+            for digest in dict.fromkeys([*names, *policy.grants])
         ]
 
     def list_datasets(self) -> list[DatasetSummary]:
         """Return the data sets that have records."""
-        approved, found = [task for task in self.list_tasks() if task.status == "approved"], []
+        policy, found = self.read_policy(), []
         for name, folder in self.settings.find_datasets().items():
             patients = [record.patient for record in self._open(folder).read_all()]
-            tasks = [task.digest for task in approved if task.dataset == name]
             found.append(
                 DatasetSummary(
-                    name=name, records=len(patients), patients=len({*patients} - {None}), tasks=tasks
+                    name=name,
+                    records=len(patients),
+                    patients=len({*patients} - {None}),
+                    one_row_per_person=policy.get_dataset(name).one_row_per_person,
+                    privacy_waived=policy.get_dataset(name).privacy_waived,
+                    tasks=[digest for digest, grant in policy.grants.items() if grant.dataset == name],
                 )
             )
         return found
 
     def delete_dataset(self, name: str) -> None:
-        """Delete a data set's records. The consent ledger still knows which rounds used them."""
+        """Delete a data set's records, grants and waiver. The consent ledger still knows who was used."""
         self.require_own_data_folder()
         folder = self._find_dataset(name)
+        self.get_protection(name).clear()
         for file in RECORD_FILES:
             (folder / file).unlink(missing_ok=True)
         if folder != self.settings.data_folder and not any(folder.iterdir()):
             folder.rmdir()
 
-    def review_task(self, spec: TaskSpec) -> TaskReview:
-        """Describe a task for the person who decides about it."""
+    def get_protection(self, name: str) -> DatasetProtection:
+        """Return the protection of a data set. In an external data folder, it must have records already."""
+        try:
+            TypeAdapter(DatasetName).validate_python(name)
+        except ValidationError:
+            raise bad_input(
+                'the name of a data set has only lowercase letters, digits, "-" and "_"'
+            ) from None
+        protection = DatasetProtection(self.settings.site_file(), name)
+        if not self._has_own_data_folder() and hash_record_files(protection.folder) is None:
+            raise NotFoundError(
+                f"{protection.folder} has no records; write them there with `collegium check --out`. "
+                f"Those in {self.settings.data_folder} itself are the data set `{ROOT_DATASET}`"
+            )
+        return protection
+
+    def choose_dataset(self, spec: TaskSpec, name: str | None) -> str:
+        """Return the data set that the hospital chose for a task: `name`, or else the one in its grant."""
+        if (grant := self.read_policy().grants.get(spec.digest)) is None:
+            if name is None:
+                raise bad_input("the task is not approved, so name a data set with --dataset", "no_dataset")
+            return name
+        if name not in (None, grant.dataset):
+            message = f"the task is approved for the data set {grant.dataset}; approve it for {name} first"
+            raise ConflictError(message, "other_dataset")
+        return grant.dataset
+
+    def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> TaskReview:
+        """Describe a task for the person who decides about it, with a planned grant or else its own."""
         policy = self.read_policy()
         summary = self._summarize_task(spec.digest, spec.name, policy)
-        return TaskReview(**dict(summary), description=describe_task(spec), warnings=find_risks(spec, policy))
+        description, warnings = describe_task(spec), find_risks(spec, policy)
+        if grant := grant or summary.grant:
+            description += describe_grant(spec, grant)
+            if spec.privacy is not None and policy.get_dataset(grant.dataset).privacy_waived:
+                message = (
+                    f"Differential privacy is waived for {grant.dataset}. Your limits on ε do not apply, "
+                    "and this task's ε does not cover what other tasks reveal about the same patients."
+                )
+                warnings.append(Risk("waived_dataset", message))
+        return TaskReview(**dict(summary), description=description, warnings=warnings)
 
-    def approve_task(self, digest: str, dataset: str | None = None) -> None:
-        """Let a task use a data set, even if it was refused before. None keeps the task's current one."""
-        approval.approve_task(self.settings.policy_file, digest, dataset)
-        self._get_refusal_file(digest).unlink(missing_ok=True)
+    def require_approvable(self, spec: TaskSpec, grant: Grant) -> None:
+        """Raise unless the task has the protection that the grant's data set requires."""
+        self.get_protection(grant.dataset).require_fit(self.read_policy(), spec)
+
+    def approve_task(self, spec: TaskSpec, grant: Grant) -> None:
+        """Give a task this grant in place of any earlier one, even if it was refused, and keep its spec."""
+        self.require_approvable(spec, grant)
+        approval.approve_task(self.settings.policy_file, spec.digest, grant)
+        approval.store_offered_task(self.settings.state_folder, spec, approved=None)
+        self._get_refusal_file(spec.digest).unlink(missing_ok=True)
 
     def revoke_task(self, digest: str) -> None:
         """Revoke a task's approval, and delete its checkpoints. Its work stops, even within a round."""
@@ -375,14 +444,14 @@ class Hospital:
             approved = [spec for spec in self.list_offers() if policy.approves(spec.digest)]
             privacy_budget.assume_spent(state, policy, [*approved, *later_tasks])
 
-    def prepare_audit(self, spec: TaskSpec) -> "LeakageAudit":
-        """Set up a leakage audit of a task, approved or not, on its data set without withdrawn records."""
+    def prepare_audit(self, spec: TaskSpec, dataset: str) -> "LeakageAudit":
+        """Set up a leakage audit of a task, approved or not, on a data set without withdrawn records."""
         from tier_local.evaluation.leakage_audit import LeakageAudit
 
         self._require_plugin(spec)
         policy, site = self.read_policy(), self.settings.site_file()
-        self._find_dataset(policy.task_datasets.get(spec.digest, DEFAULT_DATASET))
-        permit = SitePolicy(site).admit(LocalWork("audit", spec))
+        self._find_dataset(dataset)
+        permit = SitePolicy(site.with_dataset(dataset)).admit(LocalWork("audit", spec))
         device = select_permitted_device(site.local_device, policy.resources)
         return LeakageAudit(spec, site.model_cache, permit.read_raw(), site.threads, device)
 
@@ -408,7 +477,7 @@ class Hospital:
         # Imported late, because it loads PyTorch.
         from tier_local.personalization import FinishedTask, personalize
 
-        rounds = rounds or spec.max_rounds or spec.training.schedule.rounds or DEFAULT_ROUNDS
+        rounds = rounds or approval.count_planned_rounds(spec)
         return personalize(site, FinishedTask(spec, shared, rounds), folder, _throttle(progress))
 
     def find_results(self, digest: str) -> Path:
@@ -478,7 +547,7 @@ class Hospital:
         columns: Sequence[str],
         progress: Callable[[str], None],
         *,
-        register: bool,
+        register: Registration | None,
     ) -> Mapping[str, Any]:
         """Check a data file against a task, and return the report of `collegium check`.
 
@@ -487,38 +556,24 @@ class Hospital:
             file: The data, in any supported format.
             columns: Column assignments, as `ROLE=NAME`.
             progress: Receives a message every 1,000 records.
-            register: Whether the usable records replace those of the task's data set.
+            register: If given, the usable records replace those of a data set.
         """
         # Imported late, because they load PyArrow and Transformers.
         from tier_local.data.layout import parse_assignments
         from tier_local.kinds import load_kind
         from tier_local.models import model_cache
-        from tier_local.tasks.check import check_data, write_split
+        from tier_local.tasks.check import check_data
 
         if register:
             self.require_own_data_folder()
+            self.get_protection(self.choose_dataset(spec, register.dataset))
         self._require_plugin(spec)
-        policy = self.read_policy()
         model = model_cache.find(spec.base_model, self.settings.model_cache)
         plugin = plugins.find_plugin(spec, self.settings.model_cache)
         kind, named = load_kind(spec.data, model, plugin), parse_assignments(columns, "--column")
         kind.require_fits(spec)
         checked = check_data(kind, file, named, lambda done: progress(f"checked {done} records"))
-        split, name = None, policy.task_datasets.get(spec.digest)
-        if register:
-            if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:
-                raise ConflictError(
-                    "the task protects patients, so the file needs a patient column", "no_patient_column"
-                )
-            hashes = self._hash_patients(checked.patients)
-            split = write_split(
-                checked,
-                self.settings.data_folder / (name or ""),
-                hashes,
-                is_private=bool(spec.privacy),
-            )
-        report = checked.summarize(split)
-        return report | {"dataset": name or DEFAULT_DATASET}
+        return self._register(spec, checked, register) if register else checked.summarize()
 
     def withdraw(
         self,
@@ -528,7 +583,7 @@ class Hospital:
         patients: Sequence[str] = (),
         *,
         dry_run: bool,
-        dataset: str = DEFAULT_DATASET,
+        dataset: str = ROOT_DATASET,
     ) -> Withdrawal:
         """Exclude records from all future training and voting, and find the rounds that used them.
 
@@ -619,9 +674,31 @@ class Hospital:
         with locked_folder(self.settings.kit):
             provisioning.create_signing_request(self.settings)
 
+    def _register(self, spec: TaskSpec, checked: "CheckResult", choices: Registration) -> Mapping[str, Any]:
+        from tier_local.tasks.check import split_lines, write_lines
+
+        dataset = self.get_protection(self.choose_dataset(spec, choices.dataset))
+        if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:
+            raise ConflictError(
+                "the task protects patients, so the file needs a patient column", "no_patient_column"
+            )
+        hashes = self._hash_patients(checked.patients)
+        if choices.one_row_per_person and len(set(hashes)) < len(hashes):
+            message = "some patients have several rows, so --one-row-per-person is not true of this file"
+            raise ConflictError(message, "repeated_patients")
+        split, files = split_lines(checked, hashes, is_private=bool(spec.privacy))
+        with dataset.registering(
+            spec,
+            hash_record_lines(files),
+            one_row_per_person=choices.one_row_per_person,
+            revoke_others=choices.revoke_others,
+        ) as revoked:
+            write_lines(dataset.folder, files)
+        return checked.summarize(split) | {"dataset": dataset.name, "revoked": revoked}
+
     def _summarize_task(self, digest: str, name: str | None, policy: Policy) -> TaskSummary:
-        dataset = policy.task_datasets.get(digest, DEFAULT_DATASET)
-        return TaskSummary(digest=digest, name=name, status=self._get_status(digest, policy), dataset=dataset)
+        status = self._get_status(digest, policy)
+        return TaskSummary(digest=digest, name=name, status=status, grant=policy.grants.get(digest))
 
     def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
         try:
@@ -648,9 +725,9 @@ class Hospital:
     def _get_refusal_file(self, digest: str) -> Path:
         return self.file.with_name(REFUSALS_FOLDER) / digest
 
-    def _get_status(self, digest: str, policy: Policy) -> Literal["pending", "approved", "refused"]:
-        if policy.approves(digest):
-            return "approved"
+    def _get_status(self, digest: str, policy: Policy) -> TaskStatus:
+        if grant := policy.grants.get(digest):
+            return "approved" if time.time() < grant.expires_unix_s else "expired"
         return "refused" if self._get_refusal_file(digest).exists() else "pending"
 
     def _find_dataset(self, name: str) -> Path:
@@ -688,10 +765,6 @@ def _throttle(progress: Callable[[str], None]) -> Callable[[str, int, int], None
             progress(f"{stage}, {done} of {total}")
 
     return report
-
-
-def _get_fixed_fields(policy: Policy) -> tuple[str, str, set[str]]:
-    return policy.site, policy.kill_switch_file, {dataset.folder for dataset in policy.datasets}
 
 
 def _read_site_file(path: Path) -> bytes:

@@ -29,6 +29,9 @@ def audit(
     initial_adapter: Annotated[
         Path | None, typer.Option(help="Default: adapter.safetensors beside --spec, or else recomputed.")
     ] = None,
+    dataset: Annotated[
+        str | None, typer.Option(help="The data set. Default: the one that the task is approved for.")
+    ] = None,
     rounds: Annotated[int | None, typer.Option(min=1, help="Rounds to train. Default: the task's.")] = None,
     data: Annotated[
         Path | None, typer.Option(help="Without a site: a folder from `collegium check --out`.")
@@ -61,8 +64,9 @@ def audit(
         if spec is None:
             raise bad_input("there is no task to audit: give one with --spec")
         if data is None:
-            trial = hospital.prepare_audit(spec)
-            source = f"{hospital.settings.name}, data set {hospital.review_task(spec).dataset}"
+            dataset = hospital.choose_dataset(spec, dataset)
+            trial = hospital.prepare_audit(spec, dataset)
+            source = f"{hospital.settings.name}, data set {dataset}"
         else:
             records, source = read_records(data / TRAINING_FILE, spec.data), str(data)
             trial = LeakageAudit(spec, model_cache, records, threads or len(os.sched_getaffinity(0)))
@@ -141,7 +145,8 @@ def _describe_budget(report: "BudgetReport") -> Iterator[str]:
             f"(δ {task.delta:g}); {task.steps_left} steps and {task.votes_left} votes left"
         )
     if total := report.total:
-        limit = "" if total.max_epsilon is None else f" of {total.max_epsilon:g}"
-        yield f"all tasks: ε {total.epsilon:.2f}{limit} per {total.unit} (δ {total.delta:g})"
+        yield (
+            f"all tasks: ε {total.epsilon:.2f} of {total.max_epsilon:g} per {total.unit} (δ {total.delta:g})"
+        )
     if report.unprotected_releases:
         yield f"No ε covers the {report.unprotected_releases} results that other tasks sent without noise."

@@ -22,8 +22,8 @@ from tier_local.models import model_cache
 from tier_local.network import SiteName
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.policy.schema import ROOT_DATASET
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.settings import WorkerSettings
 
@@ -52,7 +52,7 @@ class HospitalSettings(BaseModel):
     """
     data_folder: Path
     """The folder of records: train.jsonl for training, heldout.jsonl for voting, test.jsonl for comparing
-    models. The policy must list it. Named data sets are its subfolders.
+    models. These are the data set `default`, and the others are its subfolders.
     """
     model_cache: Path = Path("models")
     """The folder of base models. The site only reads it."""
@@ -119,7 +119,7 @@ class HospitalSettings(BaseModel):
         named = {name: self.data_folder / name for name in sorted(glob("*", root_dir=self.data_folder))}
         return {
             name: folder
-            for name, folder in (named | {DEFAULT_DATASET: self.data_folder}).items()
+            for name, folder in (named | {ROOT_DATASET: self.data_folder}).items()
             if any(os.path.exists(folder / file) for file in RECORD_FILES)
         }
 
@@ -184,7 +184,7 @@ def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
         hospital.data_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     hospital.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not hospital.policy_file.exists():
-        write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder))
+        write_policy(hospital.policy_file, build_default_policy(hospital.name))
     if not hospital.has_kit and not hospital.request_file.exists():
         create_signing_request(hospital)
     return hospital

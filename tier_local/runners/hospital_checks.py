@@ -31,7 +31,6 @@ from tier_local.runners.participant import get_running_pid, has_changed_since_st
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
 from tier_local.site.permit import Inventory, SitePolicy
 from tier_local.site.policy import consent
-from tier_local.site.policy.description import ANY_TASK_WARNING
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 from tier_local.site.scope import CLOCK_TOLERANCE_S
@@ -88,7 +87,7 @@ def hospital_checks(
         and (hospital.workers is None or spec is None)
     ):
         own += _check_device(hospital)
-    approvals = [_check_approvals(hospital)] if all_pass([policy]) else []
+    approvals = list(_check_approvals(hospital, now)) if all_pass([policy]) else []
     found = [
         *own,
         *approvals,
@@ -124,23 +123,28 @@ def _check_policy(hospital: HospitalSettings) -> str:
     require_kill_switch_off(file, policy)
     if policy.site != hospital.name:
         raise InnerRoundError(f"{file} is the policy of {policy.site}: set its `site` to {hospital.name}")
-    folder = hospital.data_folder.resolve()
-    uses = {use for each in policy.datasets if Path(each.folder).resolve() == folder for use in each.uses}
-    if not uses >= {"train", "evaluate"}:
-        raise InnerRoundError(f"in {file}, `datasets` must permit `train` and `evaluate` on {folder}")
     found = f"{file} has the digest {policy.digest}"
     if not has_dedicated_folder(hospital.site_file()):
         found += "; its folder contains other files, so restart the site after replacing the policy file"
     return found
 
 
-def _check_approvals(hospital: HospitalSettings) -> Check:
-    tasks = read_policy(hospital.policy_file).tasks
-    if tasks == "any":
-        return note("approved tasks", f'{ANY_TASK_WARNING}. Write "tasks": [] to approve each one yourself')
-    if not tasks:
-        return note("approved tasks", "none, so the site refuses all work: see `collegium hospital approve`")
-    return ok("approved tasks", f"{len(tasks)}; `collegium hospital tasks` lists them")
+def _check_approvals(hospital: HospitalSettings, now: datetime) -> Iterator[Check]:
+    policy = read_policy(hospital.policy_file)
+    current = sum(now.timestamp() < grant.expires_unix_s for grant in policy.grants.values())
+    if current:
+        yield ok("approved tasks", f"{current}; `collegium hospital tasks` lists them")
+    else:
+        found = "all have expired" if policy.grants else "none"
+        yield note(
+            "approved tasks", f"{found}, so the site refuses all work: see `collegium hospital approve`"
+        )
+    if waived := [name for name, each in policy.datasets.items() if each.privacy_waived]:
+        yield note(
+            "waivers",
+            f"approved tasks may use {', '.join(waived)} without differential privacy; "
+            "`collegium hospital waive NAME --revoke` ends that",
+        )
 
 
 def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
@@ -158,18 +162,18 @@ def _check_withdrawals(hospital: HospitalSettings) -> str:
 
 
 def _select_data_folders(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Path]:
-    if spec is None:
-        return list(hospital.find_datasets().values()) or [hospital.data_folder]
-    name = hospital.site_file().select_dataset(spec.digest).dataset
-    return [hospital.data_folder / (name or "")]
+    site = hospital.site_file()
+    if spec is not None and (selected := site.select_dataset(spec.digest)).dataset is not None:
+        return [selected.data_folder]
+    return list(hospital.find_datasets().values()) or [hospital.data_folder]
 
 
 def _check_records(
     hospital: HospitalSettings, folder: Path, settings_file: Path, *, is_needed: bool
 ) -> Iterator[Check]:
     remedy = (
-        "run `collegium hospital dataset FILE --register`"
-        if folder.is_relative_to(settings_file.resolve().parent)
+        "run `collegium hospital dataset FILE --dataset NAME --register`"
+        if folder.resolve().is_relative_to(settings_file.resolve().parent)
         else "`collegium check --out` writes such files, and "
         "`collegium hospital init --data FOLDER` lets the site's user read them"
     )

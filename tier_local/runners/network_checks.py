@@ -20,6 +20,7 @@ from tier_local.server.outcome import DryRunFailure
 DRY_RUN_TIMEOUT_S = 900.0
 """Generous, because a site reads its whole data files and may have to hash a new base model."""
 _TRANSIENT_RULES = (Rule.HOURS, Rule.STEPS_PER_DAY)
+_SIMULATED_CONSENT = "; it is simulated, so it approves every task, and waives differential privacy if needed"
 
 
 def network_checks(
@@ -93,10 +94,12 @@ def _check_dry_run(
     failures = run_job(network.model_copy(update=overrides), job, {}, out_folder).outcome.dry_run_failures
     unable = {each.site for each in failures if each.rule not in _TRANSIENT_RULES}
     are_enough = len(connected) - len(unable) >= network.required_sites
+    without_policy = {each.name for each in sites if each.data_folder and not each.policy_file}
     for site in connected:
         own = [each for each in failures if each.site == site]
         if not own:
-            yield ok(site, "ready to train and vote: policy, base model and number of records fit the task")
+            ready = "ready to train and vote: policy, base model and number of records fit the task"
+            yield ok(site, ready + (_SIMULATED_CONSENT if site in without_policy else ""))
         else:
             yield (failed if site in unable and not are_enough else note)(site, _format_failures(own))
 

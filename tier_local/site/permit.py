@@ -49,7 +49,7 @@ from tier_local.site.checkpoints import RoundCheckpoints
 from tier_local.site.failures import log_failure
 from tier_local.site.mechanisms import create_mechanism
 from tier_local.site.policy.approval import store_offered_task
-from tier_local.site.policy.budgets import Workload, require_replies, round_down_count
+from tier_local.site.policy.budgets import Workload, require_granted_result, require_replies, round_down_count
 from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent, select_events
 from tier_local.site.policy.resources import limit_memory
 from tier_local.site.policy.schema import Policy, read_policy
@@ -72,7 +72,7 @@ class LocalWork:
 
     Attributes:
         purpose: `rehearse` is checked like a server's job, and `personalize` needs a task that may train and
-            vote. An `audit` needs no approval of the task, only of its plugin and of training on the data.
+            vote. An `audit` needs no approval of the task if the site's settings name a data set.
         spec: The task.
         use: The job to rehearse.
         model_digest: The shared model to personalize, for the consent ledger.
@@ -144,7 +144,7 @@ class SitePolicy:
             return LocalPermit(Scope(self.site, DryRun(job=job), self.clock, request.purpose))
         assert self.transport is not None
         scope = Scope(self.site, request, self.clock)
-        store_offered_task(self.site.state_folder, scope.spec)
+        store_offered_task(self.site.state_folder, scope.spec, read_policy(self.site.policy_file).grants)
         return Permit(scope, self.transport, origin)
 
     def refuse(self, request: Request, error: Exception) -> Released:
@@ -367,7 +367,9 @@ class Permit(_TaskPermit):
         with self._scope.lock_log() as (log, now_unix_s):
             require_replies(policy, log.rows, now_unix_s)
             event = self._scope.build_event(policy, now_unix_s, payloads)
-            log.append(self.mechanism.authorize(result, event, policy, log))
+            event = self.mechanism.authorize(result, event, policy, log)
+            require_granted_result(policy, self.spec, self._scope.use, log.rows, event)
+            log.append(event)
 
     def _log_message(self, message: results.Acceptance | results.Average | results.MaskingKey) -> None:
         policy, payloads = self.read_policy(), results.list_payloads(self.spec, message)
@@ -539,6 +541,7 @@ def _require_budgets(scope: Scope, policy: Policy, workload: Workload) -> None:
     with scope.lock_log() as (log, now_unix_s):
         require_replies(policy, log.rows, now_unix_s, replies)
         workload.require_steps(policy, log.rows, now_unix_s)
+        require_granted_result(policy, scope.spec, scope.use, log.rows)
     mechanism.admit(policy, workload.unpaid_steps if trains else 1)
 
 

@@ -16,12 +16,20 @@ from contracts.errors import ProtocolError
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from tier_local.aggregation.swarm import select_aggregator
+from tier_local.data.records import hash_record_files
 from tier_local.errors import PolicyRefusalError
 from tier_local.messages import Request, Train
 from tier_local.rules import Rule
 from tier_local.site.policy.egress import EgressEvent, EgressLog, Payload, lock_egress_log
 from tier_local.site.policy.egress_summary import summarize_egress
-from tier_local.site.policy.schema import Policy, find_refusals, read_policy, require_kill_switch_off
+from tier_local.site.policy.schema import (
+    ROOT_DATASET,
+    Policy,
+    find_privacy_gap,
+    find_refusals,
+    read_policy,
+    require_kill_switch_off,
+)
 from tier_local.site.settings import SiteFile
 
 CLOCK_TOLERANCE_S = 300
@@ -31,7 +39,8 @@ Purpose = Literal["rehearse", "audit", "personalize"]
 _WAIVED_RULES: dict[Purpose | None, Collection[Rule]] = {
     None: (),
     "rehearse": {Rule.HOURS},
-    "personalize": {Rule.HOURS},
+    # Nothing is sent, and the task is over.
+    "personalize": {Rule.HOURS, Rule.EXPIRED, Rule.PRIVACY},
     # An audit informs the decision about a task, so the policy need not accept the task yet.
     "audit": set(Rule) - {Rule.PLUGINS, Rule.DATASETS},
 }
@@ -65,7 +74,7 @@ class Scope:
 
     @cached_property
     def site(self) -> SiteFile:
-        """The site's settings, with the data set to which the policy mapped the task at admission."""
+        """The site's settings, with the data set that the task's grant named at admission."""
         return self.settings.select_dataset(self.spec.digest)
 
     @property
@@ -91,13 +100,9 @@ class Scope:
             )
         uses: list[JobKind] = ["evaluate", "train"] if self.purpose == "personalize" else [self.use]
         for use in uses:
-            for each in find_refusals(
-                policy, self.spec, use, self.clock(), site.data_folder, job.destination
-            ):
+            for each in self._find_refusals(policy, use):
                 if each.rule not in _WAIVED_RULES[self.purpose]:
                     raise each
-        if policy.task_datasets.get(self._task_digest) != site.dataset:
-            raise PolicyRefusalError(Rule.DATASETS, "the task was mapped to another data set during the job")
         return policy
 
     @contextmanager
@@ -135,7 +140,8 @@ class Scope:
         if not policy.share_egress_summary:
             return None
         self._require_in_force(policy)
-        if not policy.approves(self._task_digest):
+        grant = policy.grants.get(self._task_digest)
+        if grant is None or self.clock() >= grant.expires_unix_s:
             raise PolicyRefusalError(Rule.TASKS, "a summary is sent only with a reply about an approved task")
         with self.lock_log() as (log, now_unix_s):
             summary = summarize_egress(log.rows, policy)
@@ -148,6 +154,34 @@ class Scope:
         with suppress(ProtocolError, UnicodeError):
             return self.spec.digest
         return ZERO_DIGEST
+
+    def _find_refusals(self, policy: Policy, use: JobKind) -> Iterator[PolicyRefusalError]:
+        site, job, grant = self.site, self.request.job, policy.grants.get(self._task_digest)
+        yield from find_refusals(policy, self.spec, use, self.clock(), job.destination)
+        if site.dataset is None or (grant is not None and grant.dataset != site.dataset):
+            yield PolicyRefusalError(Rule.DATASETS, "the task's data set is not the one in its approval")
+            return
+        if site.dataset != ROOT_DATASET and site.data_folder.is_symlink():
+            yield PolicyRefusalError(Rule.DATASETS, f"{site.data_folder} is a symlink, and must be a folder")
+        if grant is not None and job.round_number > grant.rounds:
+            yield PolicyRefusalError(
+                Rule.ROUNDS,
+                f"round {job.round_number} is beyond the {grant.rounds} approved ones; if the task's terms "
+                "have that many, approve it again with more --rounds",
+            )
+        dataset = policy.get_dataset(site.dataset)
+        # Files can also be replaced without registering them, as in an external data folder.
+        if (
+            dataset.privacy_waived
+            and dataset.records_digest is not None
+            and find_privacy_gap(policy.privacy, dataset, self.spec)
+            and dataset.records_digest != hash_record_files(site.data_folder)
+        ):
+            yield PolicyRefusalError(
+                Rule.PRIVACY,
+                f"the records of {site.dataset} are not those for which differential privacy was waived; "
+                f"register those again, or run `collegium hospital waive {site.dataset}`",
+            )
 
     def _require_in_force(self, policy: Policy) -> None:
         require_kill_switch_off(self.settings.policy_file, policy)

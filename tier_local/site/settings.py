@@ -14,7 +14,7 @@ from tier_local.files import read_input
 from tier_local.network import SiteName
 from tier_local.privacy.keys import Identity
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import Policy, read_policy
+from tier_local.site.policy.schema import ROOT_DATASET, Policy, read_policy
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.settings import WorkerSettings
 
@@ -33,7 +33,7 @@ class SiteFile(BaseModel):
     site: SiteName
     data_folder: Path
     dataset: str | None = None
-    """Set during a job if `data_folder` is that of a named data set."""
+    """Set during a job, when `data_folder` is that of this data set."""
     model_cache: Path
     threads: int
     device: DeviceSetting = "auto"
@@ -95,14 +95,19 @@ class SiteFile(BaseModel):
         """Write this object to `path` as JSON."""
         path.write_text(self.model_dump_json(indent=2))
 
+    def with_dataset(self, name: str) -> Self:
+        """Return these settings with the folder of a data set."""
+        folder = self.data_folder if name == ROOT_DATASET else self.data_folder / name
+        return self.model_copy(update={"data_folder": folder, "dataset": name})
+
     def select_dataset(self, task_digest: str) -> Self:
-        """Return these settings with the folder of the data set to which the policy maps a task."""
+        """Return these settings with the data set of a task's grant, unless they have one already."""
         try:
-            name = read_policy(self.policy_file).task_datasets.get(task_digest)
+            grant = read_policy(self.policy_file).grants.get(task_digest)
         except PolicyRefusalError:
             # Admission meets the same error, and reports it.
             return self
-        return self.model_copy(update={"data_folder": self.data_folder / (name or ""), "dataset": name})
+        return self if grant is None or self.dataset else self.with_dataset(grant.dataset)
 
     def load_identity(self, rule: Rule) -> Identity:
         """Return the key by which peers know the site. Without one, raise a refusal under `rule`."""

@@ -1,4 +1,4 @@
-"""Simulated hospitals: the default policy of `hospital init`, with one task approved.
+"""Simulated hospitals: the default policy of `hospital init`, with a grant for one task.
 
 Their keys are derived from their names. That makes a simulation reproducible, and protects nothing.
 """
@@ -6,8 +6,11 @@ Their keys are derived from their names. That makes a simulation reproducible, a
 import hashlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import get_args
 
-from collegium.system.files import atomic_write
+from collegium.system.files import atomic_write, locked_folder
+from contracts.job import JobKind
+from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
@@ -15,8 +18,15 @@ from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.network import Site
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy import consent
-from tier_local.site.policy.approval import approve_task, set_plugin_approval
+from tier_local.site.policy.approval import (
+    approve_task,
+    build_grant,
+    replace_policy,
+    set_plugin_approval,
+    with_dataset,
+)
 from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.policy.schema import ROOT_DATASET, Dataset, Policy, find_privacy_gap, read_policy
 
 
 def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:
@@ -46,6 +56,36 @@ def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "conso
     return fields
 
 
+def approve_simulated_task(policy_file: Path, digest: str, spec: TaskSpec | None) -> None:
+    """Grant a task all uses of a simulated hospital's records, and declare or waive whatever it needs.
+
+    The rounds are the protocol's maximum, because the caller runs the server and decides how many to play.
+    If the spec is unknown, differential privacy is waived.
+    """
+    approve_task(policy_file, digest, build_grant(ROOT_DATASET, MAX_ROUNDS, get_args(JobKind)))
+    with locked_folder(policy_file.parent):
+        policy = read_policy(policy_file)
+        dataset = policy.get_dataset(ROOT_DATASET)
+        if spec is not None and spec.privacy is not None and spec.privacy.unit == "record":
+            dataset = dataset.model_copy(update={"one_row_per_person": True})
+        if spec is None or find_privacy_gap(policy.privacy, dataset, spec):
+            dataset = dataset.model_copy(update={"privacy_waived": True})
+        replace_policy(policy_file, with_dataset(policy, ROOT_DATASET, dataset))
+
+
+def describe_simulated_consent(policy: Policy, spec: TaskSpec) -> str:
+    """Say what a simulated hospital has agreed to for a task, which a real one must decide for itself."""
+    approved = "The simulated hospitals approved the task for their records"
+    if gap := find_privacy_gap(policy.privacy, policy.get_dataset(ROOT_DATASET), spec):
+        return (
+            f"{approved}, and waived differential privacy, because {gap}. "
+            "A real hospital refuses it until it has run `collegium hospital waive`."
+        )
+    if find_privacy_gap(policy.privacy, Dataset(), spec):
+        return f"{approved}, and declared that these have one row per person."
+    return f"{approved}, with differential privacy."
+
+
 def create_simulated_hospital(
     folder: Path, name: str, data_folder: Path, spec: TaskSpec, changes: Mapping[str, object] | None = None
 ) -> Site:
@@ -62,9 +102,9 @@ def create_simulated_hospital(
         InvalidInputError: The changes make the policy invalid.
     """
     policy_file, state_folder = folder / "policy" / "policy.json", folder / "state"
-    write_policy(policy_file, build_default_policy(name, data_folder) | dict(changes or {}))
+    write_policy(policy_file, build_default_policy(name) | dict(changes or {}))
     try:
-        approve_task(policy_file, spec.digest)
+        approve_simulated_task(policy_file, spec.digest, spec)
     except PolicyRefusalError as error:
         raise InvalidInputError(error.detail) from error
     if spec.plugin is not None:

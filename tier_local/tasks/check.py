@@ -8,7 +8,7 @@ Shapes: N usable records.
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
@@ -288,20 +288,27 @@ def preview_record(kind: AnyKind, checked: CheckResult, number: int | None = Non
 def write_split(
     checked: CheckResult, folder: Path, patient_hashes: Sequence[bytes] = (), *, is_private: bool = False
 ) -> Split:
-    """Write about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
+    """Write the files of `split_lines` into a folder. Raises as that and `write_lines` do."""
+    split, files = split_lines(checked, patient_hashes, is_private=is_private)
+    write_lines(folder, files)
+    return split
 
-    The split is deterministic, and keeps each patient, or else near-duplicates, in one part. Existing files
-    are replaced, and only their owner can read the new ones.
+
+def split_lines(
+    checked: CheckResult, patient_hashes: Sequence[bytes] = (), *, is_private: bool = False
+) -> tuple[Split, dict[str, list[bytes]]]:
+    """Assign about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
+
+    The split is deterministic, and keeps each patient, or else near-duplicates, in one part.
 
     Args:
         checked: The usable records.
-        folder: Created if needed.
         patient_hashes: The keyed hash of each record's patient. Without them, the files name no patient.
         is_private: Split by hashes alone, as differential privacy needs, without regard to rare strata and
             near-duplicates.
 
     Raises:
-        InvalidInputError: The training or the held-out set would be empty, or the files cannot be written.
+        InvalidInputError: The training or the held-out set would be empty.
     """
     if (
         checked.features
@@ -329,16 +336,18 @@ def write_split(
             "move text that all records share to the start of the prompt, or into a system message"
         )
     lines = map(_add_patient, checked.lines, patient_hashes) if patient_hashes else checked.lines
+    files: dict[str, list[bytes]] = {TRAINING_FILE: [], HELDOUT_FILE: [], TEST_FILE: []}
+    for line, is_out, is_test in zip(lines, is_held_out, split.is_test, strict=True):
+        files[HELDOUT_FILE if is_out else TEST_FILE if is_test else TRAINING_FILE].append(line + b"\n")
+    return split, files
+
+
+def write_lines(folder: Path, files: Mapping[str, Iterable[bytes]]) -> None:
+    """Create or replace files that only their owner can read. Raises `InvalidInputError` if that fails."""
     make_output_folder(folder)
-    with (
-        explain_os_error(f"cannot write into {folder}"),
-        atomic_writer(folder / TRAINING_FILE, is_private=True) as train,
-        atomic_writer(folder / HELDOUT_FILE, is_private=True) as heldout,
-        atomic_writer(folder / TEST_FILE, is_private=True) as test,
-    ):
-        for line, is_out, is_test in zip(lines, is_held_out, split.is_test, strict=True):
-            (heldout if is_out else test if is_test else train).write(line + b"\n")
-    return split
+    with explain_os_error(f"cannot write into {folder}"), ExitStack() as opened:
+        for name, lines in files.items():
+            opened.enter_context(atomic_writer(folder / name, is_private=True)).writelines(lines)
 
 
 def _add_patient(line: bytes, patient: bytes) -> bytes:

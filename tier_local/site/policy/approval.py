@@ -1,33 +1,45 @@
-"""Task approval at a hospital: the specs that its network offered, and the digests that it approved.
+"""Task approval at a hospital: the specs that its network offered, and changes to its grants and data sets.
 
-Approvals live in the policy file, which the site's sandbox cannot write. Offered specs live in the state
-folder, so that approving one needs no file transfer. They are untrusted and permit nothing.
+Grants and waivers live in the policy file, which the site's sandbox cannot write. Offered specs live in the
+state folder, so that approving one needs no file transfer. They are untrusted and permit nothing.
 """
 
 import json
 import os
-import re
 import stat
+import time
+from collections.abc import Collection, Sequence
 from pathlib import Path
+
+from pydantic import ValidationError
 
 from collegium.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpecError
+from contracts.job import JobKind
+from contracts.protocol.terms import DAY_S, DEFAULT_ROUNDS, MAX_ROUNDS
+from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import InvalidInputError
 from tier_local.files import list_newest_first, read_user_text
-from tier_local.site.policy.schema import DATASET_NAME_PATTERN, MAX_POLICY_BYTES, Policy, read_policy
+from tier_local.site.policy.schema import MAX_POLICY_BYTES, Dataset, Grant, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"
 MAX_OFFERED_TASKS = 16
-DEFAULT_DATASET = "default"
-"""Names the records in the data folder itself."""
+DEFAULT_USES: tuple[JobKind, ...] = ("train", "evaluate")
+DEFAULT_DAYS, MAX_DAYS = 90, 730
 
 
-def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
+def store_offered_task(state_folder: Path, spec: TaskSpec, approved: Collection[str] | None = ()) -> None:
     """Save a task spec that the network's server sent, for the hospital's staff to review.
 
-    This does not approve the task. All but the newest `MAX_OFFERED_TASKS` stored specs are deleted.
+    This does not approve the task.
+
+    Args:
+        state_folder: The site's state folder.
+        spec: The task.
+        approved: The digests of the specs to keep. Of the others, all but the newest `MAX_OFFERED_TASKS` are
+            deleted. None deletes nothing.
 
     Raises:
         InvalidTaskSpecError: The spec's canonical form is too large.
@@ -43,9 +55,12 @@ def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
         else:
             # Parsed again: the canonical form can be longer than what was sent, and must stay readable.
             atomic_write(file, TaskSpec.parse(spec.canonical_bytes()).canonical_bytes(), is_private=True)
-        others = [other for other in list_newest_first(folder) if other != file]
+        if approved is None:
+            return
+        kept = {file, *(folder / f"{digest}.json" for digest in approved)}
+        others = [other for other in list_newest_first(folder) if other not in kept]
         # This includes what a killed writer has left.
-        for old in set(folder.iterdir()) - {file, *others[: MAX_OFFERED_TASKS - 1]}:
+        for old in set(folder.iterdir()) - {*kept, *others[: MAX_OFFERED_TASKS - 1]}:
             old.unlink()
 
 
@@ -65,13 +80,27 @@ def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:
         return [_read_offered_task(file) for file in list_newest_first(folder)]
 
 
-def approve_task(policy_file: Path, digest: str, dataset: str | None = None) -> None:
-    """Permit a task at this hospital, by adding its spec digest to `tasks` in the policy file.
+def count_planned_rounds(spec: TaskSpec) -> int:
+    """Return the rounds of a task's privacy budget, of its schedule, or else of the default terms."""
+    return min(spec.max_rounds or spec.training.schedule.rounds or DEFAULT_ROUNDS, MAX_ROUNDS)
 
-    Args:
-        policy_file: The hospital's policy.
-        digest: The digest of the task's spec.
-        dataset: The data set that the task uses from now on. None keeps the current one.
+
+def build_grant(
+    dataset: str, rounds: int, uses: Sequence[str] | None = None, days: int | None = None
+) -> Grant:
+    """Return a grant that expires this many days from now. Raises `InvalidInputError` for a bad value."""
+    uses, days = uses or DEFAULT_USES, DEFAULT_DAYS if days is None else days
+    if not 1 <= days <= MAX_DAYS:
+        raise InvalidInputError(f"an approval lasts 1 to {MAX_DAYS} days, not {days}")
+    fields = {"dataset": dataset, "uses": tuple(dict.fromkeys(uses)), "rounds": rounds}
+    try:
+        return Grant.model_validate(fields | {"expires_unix_s": int(time.time()) + days * DAY_S})
+    except ValidationError as error:
+        raise InvalidInputError(describe_validation_error(error)) from None
+
+
+def approve_task(policy_file: Path, digest: str, grant: Grant) -> None:
+    """Store the grant of the task with this spec digest in the policy file, in place of any earlier one.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
@@ -79,44 +108,37 @@ def approve_task(policy_file: Path, digest: str, dataset: str | None = None) -> 
     """
     if not is_digest(digest):
         raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
-    if dataset is not None and not re.fullmatch(DATASET_NAME_PATTERN, dataset):
-        raise InvalidInputError('the name of a data set has only lowercase letters, digits, "-" and "_"')
     with locked_folder(policy_file.parent):
-        old = read_policy(policy_file)
-        names = old.task_datasets | ({digest: dataset} if dataset else {})
-        new = old.model_copy(
-            update={
-                "tasks": old.tasks if old.approves(digest) else (*old.tasks, digest),
-                "task_datasets": {task: name for task, name in names.items() if name != DEFAULT_DATASET},
-            }
-        )
-        if new != old:
-            replace_policy(policy_file, new)
+        policy = read_policy(policy_file)
+        replace_policy(policy_file, policy.model_copy(update={"grants": policy.grants | {digest: grant}}))
 
 
 def revoke_task(policy_file: Path, digest: str) -> None:
-    """Withdraw a task's approval, by removing its spec digest from `tasks` in the policy file.
-
-    Running work on the task stops at its next policy check.
+    """Remove a task's grant from the policy file. Running work on the task stops at its next policy check.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
-        InvalidInputError: The task is not listed, `tasks` is `"any"`, or the policy cannot be written.
+        InvalidInputError: The task has no grant, or the policy cannot be written.
     """
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
-        if policy.tasks == "any":
-            raise InvalidInputError(
-                f'{policy_file} says "tasks": "any", so no single task can be revoked; '
-                'write "tasks": [] there, then approve the tasks that you want'
-            )
-        if digest not in policy.tasks:
+        if not policy.approves(digest):
             raise InvalidInputError(
                 f"{digest} is not approved; `collegium hospital tasks` lists the approved tasks"
             )
-        # Its data set stays, so that approving it again cannot expose other records.
-        tasks = tuple(each for each in policy.tasks if each != digest)
-        replace_policy(policy_file, policy.model_copy(update={"tasks": tasks}))
+        replace_policy(policy_file, without_grants(policy, [digest]))
+
+
+def without_grants(policy: Policy, digests: Collection[str]) -> Policy:
+    """Return a policy in which these tasks have no grant."""
+    grants = {digest: grant for digest, grant in policy.grants.items() if digest not in digests}
+    return policy.model_copy(update={"grants": grants})
+
+
+def with_dataset(policy: Policy, name: str, dataset: Dataset) -> Policy:
+    """Return a policy with this entry for a data set. An entry that declares nothing is left out."""
+    entries = {key: each for key, each in (policy.datasets | {name: dataset}).items() if each != Dataset()}
+    return policy.model_copy(update={"datasets": entries})
 
 
 def set_plugin_approval(policy_file: Path, digest: str, *, is_approved: bool) -> None:

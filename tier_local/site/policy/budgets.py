@@ -1,4 +1,4 @@
-"""A policy's limits on records, steps and replies, as pure functions of the rows of the egress log.
+"""A policy's limits on records, steps, replies and rounds, as pure functions of the rows of the egress log.
 
 A day is a sliding window of 24 hours, so a budget cannot be spent twice around midnight.
 """
@@ -6,6 +6,7 @@ A day is a sliding window of 24 hours, so a budget cannot be spent twice around 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.errors import PolicyRefusalError
@@ -16,6 +17,16 @@ from tier_local.site.policy.schema import Policy
 DAY_S = 86_400
 MAX_FREE_RETRIES = 3
 """Retries that a charge of steps or of privacy covers. Each takes time, which the server can measure."""
+ATTEMPTS_PER_ROUND = 2
+"""A grant leaves room to repeat each round once, because a round can be aborted."""
+_VOTES_PER_ATTEMPT = 3
+"""The vote on the proposals, the attestation of their aggregate, and one retry."""
+_RESULT_USES: dict[str, JobKind] = {
+    "adapter": "train",
+    "gradient": "train",
+    "loss_sums": "evaluate",
+    "statistics": "statistics",
+}
 
 
 def count_steps_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
@@ -47,6 +58,47 @@ def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, 
             Rule.REPLIES_PER_DAY,
             f"the job would exceed {limit} replies in 24 hours; wait, or raise max_replies_per_day",
         )
+
+
+def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
+    """Return how many updates, votes or statistics a grant of this many rounds permits."""
+    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTES_PER_ATTEMPT, "statistics": 1}
+    return rounds * ATTEMPTS_PER_ROUND * per_attempt[use]
+
+
+def require_granted_result(
+    policy: Policy, spec: TaskSpec, use: JobKind, rows: Sequence[EgressRow], event: EgressEvent | None = None
+) -> None:
+    """Raise `PolicyRefusalError` unless a task's grant has room for `event`, or else for any new result.
+
+    The server chooses round numbers and parents, so only the hospital's own log can tell how much was done.
+    """
+    sent = [
+        each
+        for each in select_events(rows, EgressEvent)
+        if each.task_digest == spec.digest and _RESULT_USES.get(each.payloads[0].kind) == use
+    ]
+    total = _count_results(sent) + 1 if event is None else _count_results([*sent, event])
+    rounds = policy.grants[spec.digest].rounds
+    if total > (limit := count_granted_results(spec, rounds, use)):
+        raise PolicyRefusalError(
+            Rule.ROUNDS,
+            f"the task has had the {limit} results of '{use}' that its {rounds} approved rounds permit; "
+            "if its network had to repeat that many, approve it again with more --rounds",
+        )
+
+
+def _count_results(events: Sequence[EgressEvent]) -> int:
+    """Count the events, but an update that was sent again in a retry only once."""
+
+    def identify(number: int, event: EgressEvent) -> object:
+        if event.charge is not None:
+            return "charge", event.charge
+        # Equal votes count separately, because they can be about different candidates.
+        is_update = _RESULT_USES[event.payloads[0].kind] == "train"
+        return (event.parent_digest, event.payloads[0].digest) if is_update else number
+
+    return len({identify(number, event) for number, event in enumerate(events)})
 
 
 @dataclass(frozen=True)

@@ -1,26 +1,26 @@
-"""The policy that a new hospital starts with."""
+"""The policy that a new hospital starts with, and the conversion of an earlier version's."""
 
 import json
 from pathlib import Path
 
 from collegium.system.files import atomic_write
+from tier_local.site.policy.schema import OLD_SCHEMA, load_fields
 
 
-def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
+def build_default_policy(site: str) -> dict[str, object]:
     """Return a new hospital's policy as JSON data: it permits no work until a task is approved.
 
-    Approved tasks may train and evaluate on `data_folder` and no plugin is approved. Differential
-    privacy is not required, and error messages are not shared.
+    Every data set requires differential privacy, no plugin is approved, and error messages are not shared.
     """
     return {
-        "schema": "collegium.policy/1",
+        "schema": "collegium.policy/2",
         "site": site,
-        "tasks": [],
+        "grants": {},
+        "datasets": {},
         "base_models": "any",
         "precisions": "any",
         "trainers": "any",
         "max_completion_tokens": None,
-        "datasets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate", "statistics"]}],
         "work": {
             "max_steps_per_round": 10_000,
             "max_epochs_per_round": None,
@@ -32,12 +32,31 @@ def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
         "min_records": 1,
         "min_group_records": 5,
         "max_replies_per_day": 500,
-        "privacy": None,
+        # Three tasks at the limit fit into the total, because ε grows more slowly than their sum.
+        "privacy": {"delta": 1e-5, "max_epsilon_per_task": 8.0, "max_total_epsilon": 20.0},
         "share_gradients": False,
         "share_error_messages": False,
         "share_egress_summary": False,
         "kill_switch_file": "STOP",
     }
+
+
+def convert_old_policy(text: str) -> str:
+    """Return a policy's JSON in the current schema. An old one keeps its limits, and loses its approvals.
+
+    They name no rounds and no expiry, and were given without the disclosure that a waiver needs.
+    """
+    old = load_fields(text)
+    if not isinstance(old, dict) or old.get("schema") != OLD_SCHEMA:
+        return text
+    default = build_default_policy("")
+    fields = {name: value for name, value in old.items() if name not in ("tasks", "task_datasets")}
+    fields |= {name: default[name] for name in ("schema", "grants", "datasets")}
+    if isinstance(limits := old.get("privacy"), dict):
+        fields["privacy"] = {name: value for name, value in limits.items() if name != "unit"}
+    elif limits is None:
+        fields["privacy"] = default["privacy"]
+    return json.dumps(fields)
 
 
 def write_policy(file: Path, policy: dict[str, object]) -> None:

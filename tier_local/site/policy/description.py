@@ -2,21 +2,20 @@
 
 from collections.abc import Iterator
 
-from tier_local.site.policy.schema import Policy
+from contracts.protocol.terms import format_unix_time
+from tier_local.site.policy.schema import Dataset, Grant, Policy
 
-ANY_TASK_WARNING = (
-    "any; the network's server can run any task it likes, including one that extracts records verbatim"
-)
 _GIB = 1 << 30
 
 
 def describe_policy(policy: Policy) -> Iterator[str]:
     """Explain a hospital's policy in plain English, with one line for each setting."""
     yield f"policy of {policy.site}, digest {policy.digest}"
-    tasks = ANY_TASK_WARNING if policy.tasks == "any" else ", ".join(policy.tasks)
-    yield f"tasks: {tasks or 'none approved'}"
-    for digest, name in policy.task_datasets.items():
-        yield f"task {digest} uses the data set {name}"
+    yield f"approved tasks: {len(policy.grants) or 'none'}"
+    for digest, grant in policy.grants.items():
+        yield f"task {digest}: {summarize_grant(grant)}"
+    for name, dataset in policy.datasets.items():
+        yield f"data set {name}: {summarize_protection(dataset)}"
     yield f"plugins: {', '.join(policy.plugins) or 'none approved'}"
     yield f"workflows: {', '.join(('fedavg', *policy.workflows))}"
     for name, key in policy.peers.items():
@@ -26,8 +25,6 @@ def describe_policy(policy: Policy) -> Iterator[str]:
     yield f"precisions of base models: {_format_names(policy.precisions)}"
     yield f"trainers: {_format_names(policy.trainers)}"
     yield f"completion tokens per training record: {_format_limit(policy.max_completion_tokens)}"
-    for dataset in policy.datasets:
-        yield f"records in {dataset.folder}: {' and '.join(dataset.uses)}"
     work = policy.work
     yield f"steps per round: {_format_limit(work.max_steps_per_round)}"
     yield f"epochs per round: {_format_limit(work.max_epochs_per_round)}"
@@ -49,6 +46,20 @@ def describe_policy(policy: Policy) -> Iterator[str]:
     yield f"kill switch: a file {policy.kill_switch_file} next to the policy stops all work"
 
 
+def summarize_grant(grant: Grant) -> str:
+    """Describe a grant in one line."""
+    return (
+        f"{', '.join(grant.uses)} on {grant.dataset}, for {grant.rounds} round(s), "
+        f"until {format_unix_time(grant.expires_unix_s)}"
+    )
+
+
+def summarize_protection(dataset: Dataset) -> str:
+    """Describe in a few words what protects a data set."""
+    state = "WAIVED" if dataset.privacy_waived else "required"
+    return f"differential privacy {state}" + (", one row per person" if dataset.one_row_per_person else "")
+
+
 def _describe_hours(policy: Policy) -> Iterator[str]:
     if policy.hours is None:
         yield "hours: at any time"
@@ -59,13 +70,11 @@ def _describe_hours(policy: Policy) -> Iterator[str]:
 
 
 def _describe_privacy(policy: Policy) -> Iterator[str]:
-    if (limits := policy.privacy) is None:
-        yield "differential privacy: not required"
-    else:
-        yield (
-            f"differential privacy: required per {limits.unit}, with ε ≤ {limits.max_epsilon_per_task:g} "
-            f"per task and {limits.max_total_epsilon:g} in total, and δ ≤ {limits.delta:g}"
-        )
+    limits = policy.privacy
+    yield (
+        f"differential privacy, unless waived: per patient, with ε ≤ {limits.max_epsilon_per_task:g} "
+        f"per task and {limits.max_total_epsilon:g} in total, and δ ≤ {limits.delta:g}"
+    )
     if (masking := policy.secure_aggregation) is None:
         yield "secure aggregation: not set up"
     else:

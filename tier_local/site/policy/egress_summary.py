@@ -54,7 +54,7 @@ def summarize_egress(rows: Sequence[EgressRow], policy: Policy) -> EgressSummary
         for digest, by_kind in sent.items()
         if digest in kept
     )
-    if policy.privacy is not None and report.total is not None:
+    if report.total is not None:
         budget = PrivacyBudget(**dict(report.total))
     return EgressSummary(tasks=tasks, budget=budget)
 

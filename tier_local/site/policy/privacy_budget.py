@@ -28,7 +28,6 @@ from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, egress
-from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import (
     EgressEvent,
@@ -38,7 +37,7 @@ from tier_local.site.policy.egress import (
     RetryEvent,
     select_events,
 )
-from tier_local.site.policy.schema import Policy
+from tier_local.site.policy.schema import ROOT_DATASET, Policy
 
 RESTORED_FILE = "restored-from-backup"
 _USES: dict[JobKind, str] = {"train": "steps", "evaluate": "votes", "statistics": "statistics jobs"}
@@ -56,9 +55,9 @@ class TaskBudget(Privacy):
 
 
 class HospitalBudget(Privacy):
-    """The ε that all private tasks have spent, and the policy's limit if it has one."""
+    """The ε that all private tasks have spent, and the policy's limit."""
 
-    max_epsilon: float | None
+    max_epsilon: float
 
 
 class BudgetReport(BaseModel):
@@ -141,7 +140,9 @@ class TaskAccount:
 
     @property
     def _dataset(self) -> str:
-        return self.policy.task_datasets.get(self.task_digest, DEFAULT_DATASET)
+        # Only `exhaust` charges a task that has no grant.
+        grant = self.policy.grants.get(self.task_digest)
+        return ROOT_DATASET if grant is None else grant.dataset
 
     @property
     def _charges(self) -> dict[int, PrivacyEvent]:
@@ -169,8 +170,9 @@ class TaskAccount:
         return usage._replace(**{use: total})
 
     def _check_total(self, usage: Usage) -> None:
-        if (limits := self.policy.privacy) is None:
+        if self.policy.has_waiver(self.task_digest):
             return
+        limits = self.policy.privacy
         if (epsilon := self._compute_total(usage).epsilon) > limits.max_total_epsilon:
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
@@ -185,7 +187,7 @@ class TaskAccount:
         settings[self.task_digest] = self.settings
         usages = {task: _sum_usage(each for each in events if each.task_digest == task) for task in settings}
         usages[self.task_digest] = usage
-        delta = (self.policy.privacy or self.settings).delta
+        delta = self.policy.privacy.delta
         return Privacy(
             epsilon=compose_tasks(((settings[task], usages[task]) for task in settings), delta),
             delta=delta,
@@ -229,7 +231,7 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
                 votes_left=latest.settings.max_votes - usage.evaluate,
             )
         )
-    limit = policy.privacy.max_total_epsilon if policy.privacy else None
+    limit = policy.privacy.max_total_epsilon
     sent, totals = select_events(rows, EgressEvent), [each.dataset_total for each in events]
     return BudgetReport(
         tasks=tasks,

@@ -1,6 +1,6 @@
 """Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
-The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/reference/hospital-policy.md`).
+The policy is a JSON file at the hospital (`collegium.policy/2`, see `docs/reference/hospital-policy.md`).
 Limits are required, and `null` means "no limit". Only two may be omitted, which equals `null`:
 `work.max_epochs_per_task` and `secure_aggregation`.
 The file is never cached.
@@ -11,7 +11,7 @@ The file is never cached.
 import json
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, time, timedelta
 from operator import not_
 from pathlib import Path
@@ -32,24 +32,26 @@ from pydantic import (
 from collegium.system.text_file import decode_text
 from contracts.digests import Digest, sha256_digest
 from contracts.job import Destination, JobKind, OtherDestination
+from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
-from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.privacy import PrivacyUnit, TargetDelta
+from contracts.task.privacy import TargetDelta
 from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName, Training
 from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.rules import Rule
 
 MAX_POLICY_BYTES = 1 << 16
+OLD_SCHEMA = "collegium.policy/1"
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 _DAYS: tuple[Day, ...] = get_args(Day)
 Fingerprint = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
-DATASET_NAME_PATTERN = r"^[a-z0-9][a-z0-9_\-]{0,63}$"
-DatasetName = Annotated[str, StringConstraints(pattern=DATASET_NAME_PATTERN)]
+DatasetName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_\-]{0,63}$")]
+ROOT_DATASET = "default"
+"""Names the records in the data folder itself. Like any other name, it is never implied."""
 
 
 def _validate_time_zone(name: str) -> str:
@@ -58,12 +60,6 @@ def _validate_time_zone(name: str) -> str:
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise ValueError("unknown time zone; use an IANA name such as Europe/Berlin") from error
     return name
-
-
-def _validate_absolute_path(path: str) -> str:
-    if not Path(path).is_absolute() or ".." in Path(path).parts:
-        raise ValueError("must be an absolute path without '..'")
-    return path
 
 
 def _validate_file_name(name: str) -> str:
@@ -82,16 +78,25 @@ class _PolicyModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, allow_inf_nan=False)
 
 
-class Dataset(_PolicyModel):
-    """A folder of records and the purposes for which it may be used.
+class Grant(_PolicyModel):
+    """The approval of one task: on which records, for what, how much and until when."""
 
-    The entry also applies to the named data sets in its subfolders, unless they have their own.
-    """
-
-    folder: Annotated[
-        str, StringConstraints(min_length=1, max_length=4096), AfterValidator(_validate_absolute_path)
-    ]
+    dataset: DatasetName
     uses: Annotated[tuple[JobKind, ...], Field(min_length=1, max_length=3)]
+    rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
+    """Includes the rounds under earlier grants for the task. `budgets` derives the limits on results."""
+    expires_unix_s: Annotated[int, Field(ge=0, le=10**11)]
+
+
+class Dataset(_PolicyModel):
+    """What the hospital has declared about a data set. One without an entry has these defaults."""
+
+    one_row_per_person: bool = False
+    """Whether no person has several records, so that ε per record is ε per patient."""
+    privacy_waived: bool = False
+    """Whether approved tasks may use it without differential privacy."""
+    records_digest: Digest | None = None
+    """Of its files, when they were last registered or waived. A waiver covers no others."""
 
 
 class WorkLimits(_PolicyModel):
@@ -138,10 +143,8 @@ class AllowedHours(_PolicyModel):
 
 
 class PrivacyLimits(_PolicyModel):
-    """The differential privacy that every task must have. The task itself sets the noise."""
+    """The differential privacy per patient that a task must have, unless its data set has a waiver."""
 
-    unit: PrivacyUnit
-    """`record` also permits tasks that protect whole patients."""
     delta: TargetDelta
     max_epsilon_per_task: Annotated[float, Field(gt=0, le=1000)]
     max_total_epsilon: Annotated[float, Field(gt=0, le=1000)]
@@ -157,14 +160,13 @@ class SecureAggregation(_PolicyModel):
 class Policy(_PolicyModel):
     """A hospital's policy. Load it with `read_policy`."""
 
-    schema_version: Literal["collegium.policy/1"] = Field(alias="schema")
+    schema_version: Literal["collegium.policy/2"] = Field(alias="schema")
     site: SiteName
-    tasks: Annotated[tuple[Digest, ...], Field(max_length=1000)] | AnyValue
-    """Digests of the task specs that the hospital approved. ``any`` lets the network's server choose."""
-    task_datasets: dict[Digest, DatasetName] = Field(default_factory=dict, exclude_if=not_)
-    """The named data set of each task that does not use the default one."""
+    grants: dict[Digest, Grant]
+    """The approved tasks, by the digests of their specs."""
+    datasets: dict[DatasetName, Dataset]
     plugins: tuple[Digest, ...] = Field(default=(), exclude_if=not_)
-    """Digests of the plugins that may run. Even ``"tasks": "any"`` permits no others."""
+    """Digests of the plugins that may run."""
     workflows: tuple[PeerWorkflow, ...] = Field(default=(), exclude_if=not_)
     """The permitted workflows in which another hospital sees this one's update."""
     peers: dict[SiteName, Fingerprint] = Field(default_factory=dict, exclude_if=not_)
@@ -178,7 +180,6 @@ class Policy(_PolicyModel):
     """Permitted trainers by name: `builtin`, or those of the approved plugins."""
     max_completion_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
     """Records with longer completions are not trained on, because a model may repeat them verbatim."""
-    datasets: Annotated[tuple[Dataset, ...], Field(min_length=1, max_length=100)]
     work: WorkLimits
     resources: ResourceLimits
     hours: AllowedHours | None
@@ -187,7 +188,7 @@ class Policy(_PolicyModel):
     """Minimum number of records that a count or a sum may describe; see ``vote_groups``."""
     max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
     """Limit on replies that depend on records, in any 24 hours."""
-    privacy: PrivacyLimits | None
+    privacy: PrivacyLimits
     secure_aggregation: SecureAggregation | None = Field(None, exclude_if=not_)
     share_gradients: bool
     """Whether a task may use gradient averaging, which sends the server the gradient of every batch."""
@@ -199,23 +200,6 @@ class Policy(_PolicyModel):
         str, StringConstraints(min_length=1, max_length=255), AfterValidator(_validate_file_name)
     ]
     """All work is refused while a file of this name exists in the policy's folder."""
-
-    @model_validator(mode="after")
-    def _folders_are_named_once(self) -> Self:
-        folders = [dataset.folder for dataset in self.datasets]
-        if len(set(folders)) != len(folders):
-            raise ValueError("datasets: each folder may be listed only once")
-        return self
-
-    @model_validator(mode="after")
-    def _check_compatibility(self) -> Self:
-        features = {
-            Feature.SHARED_GRADIENTS: self.share_gradients,
-            Feature.REQUIRED_PRIVACY: bool(self.privacy),
-        }
-        if conflict := find_conflict(features):
-            raise ValueError(str(conflict))
-        return self
 
     @model_validator(mode="after")
     def _check_peers(self) -> Self:
@@ -231,17 +215,26 @@ class Policy(_PolicyModel):
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the policy as canonical JSON (RFC 8785), without approved tasks, data sets and plugins.
+        """SHA-256 of the policy as canonical JSON (RFC 8785), without grants, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
         revoked. It also omits the pinned peers, which change with every renewed certificate.
         """
-        fields = self.model_dump(mode="json", by_alias=True, exclude={"task_datasets", "plugins", "peers"})
-        return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
+        omitted = {"grants", "datasets", "plugins", "peers"}
+        return sha256_digest(rfc8785.dumps(self.model_dump(mode="json", by_alias=True, exclude=omitted)))
 
     def approves(self, task_digest: str) -> bool:
-        """Return whether the hospital approved the task with this spec digest, or opted in to any task."""
-        return self.tasks == "any" or task_digest in self.tasks
+        """Return whether the task with this spec digest has a grant, even an expired one."""
+        return task_digest in self.grants
+
+    def get_dataset(self, name: str) -> Dataset:
+        """Return what the hospital has declared about a data set."""
+        return self.datasets.get(name, Dataset())
+
+    def has_waiver(self, task_digest: str) -> bool:
+        """Return whether differential privacy is waived for the data set that a task was granted."""
+        grant = self.grants.get(task_digest)
+        return grant is not None and self.get_dataset(grant.dataset).privacy_waived
 
 
 def find_refusals(
@@ -249,7 +242,6 @@ def find_refusals(
     spec: TaskSpec,
     use: JobKind,
     now_unix_s: float,
-    data_folder: Path | None = None,
     destination: Destination = "consortium",
 ) -> Iterator[PolicyRefusalError]:
     """Yield the rule and reason for each way in which a job would violate the hospital's policy.
@@ -261,7 +253,6 @@ def find_refusals(
         spec: The task.
         use: The kind of job.
         now_unix_s: The current time, compared with the policy's hours.
-        data_folder: The records that the job would read. With None, any data set of the policy matches.
         destination: Where the network says that it will send the results.
     """
     digest, model = spec.digest, spec.base_model
@@ -269,11 +260,13 @@ def find_refusals(
         yield PolicyRefusalError(
             Rule.HOURS, f"the current time is outside the policy's hours ({policy.hours.time_zone})"
         )
-    if not policy.approves(digest):
+    if (grant := policy.grants.get(digest)) is None:
         yield PolicyRefusalError(
             Rule.TASKS,
             f"the task is not approved; review it with `collegium hospital approve {digest}`",
         )
+    else:
+        yield from _find_grant_refusals(policy, grant, spec, use, now_unix_s)
     if policy.base_models != "any" and model.digest not in policy.base_models:
         yield PolicyRefusalError(
             Rule.BASE_MODELS,
@@ -287,14 +280,9 @@ def find_refusals(
         yield refusal
     if destination not in ("consortium", *policy.destinations):
         yield PolicyRefusalError(Rule.DESTINATIONS, f"{destination} is not among the policy's destinations")
-    if not _permits_use(policy, digest, use, data_folder):
-        yield PolicyRefusalError(
-            Rule.DATASETS,
-            f"the policy's datasets do not permit '{use}' on {data_folder or 'any folder'}",
-        )
     if use == "train":
         yield from _find_training_refusals(policy, spec.training)
-    yield from find_privacy_refusals(policy, spec)
+    yield from find_masking_refusals(policy, spec)
     if use == "train" and spec.training.gradient_averaging:
         yield from _find_gradient_refusals(policy, spec.training.batch_size, spec.training.steps)
 
@@ -310,24 +298,35 @@ def find_plugin_refusal(policy: Policy, plugin: str | None) -> PolicyRefusalErro
     )
 
 
-def find_privacy_refusals(policy: Policy, spec: TaskSpec) -> Iterator[PolicyRefusalError]:
-    """Yield the ways in which a task's differential privacy or secure aggregation violates the policy."""
-    limits, offered = policy.privacy, spec.privacy
-    if limits is not None and offered is None:
-        yield PolicyRefusalError(
-            Rule.PRIVACY, "the policy requires differential privacy, but the task has none"
+def find_privacy_gap(limits: PrivacyLimits, dataset: Dataset, spec: TaskSpec) -> str | None:
+    """Return why a task needs a waiver to use a data set, or None if it protects the patients enough."""
+    if (offered := spec.privacy) is None:
+        return "the task has no differential privacy"
+    if offered.epsilon > limits.max_epsilon_per_task or offered.delta > limits.delta:
+        return (
+            f"the task has ε = {offered.epsilon:g} and δ = {offered.delta:g}, but `privacy` in the policy "
+            f"permits {limits.max_epsilon_per_task:g} and {limits.delta:g}"
         )
-    elif limits is not None and offered is not None:
-        if limits.unit == "patient" and offered.unit != "patient":
-            yield PolicyRefusalError(
-                Rule.PRIVACY, "the task protects records, but the policy requires patients"
-            )
-        if offered.epsilon > limits.max_epsilon_per_task or offered.delta > limits.delta:
-            yield PolicyRefusalError(
-                Rule.PRIVACY,
-                f"the task has ε = {offered.epsilon:g} and δ = {offered.delta:g}, but the policy permits "
-                f"{limits.max_epsilon_per_task:g} and {limits.delta:g}",
-            )
+    if offered.unit == "record" and not dataset.one_row_per_person:
+        return "the task's ε holds per record, but the records were registered without --one-row-per-person"
+    return None
+
+
+def find_privacy_refusal(
+    limits: PrivacyLimits, name: str, dataset: Dataset, spec: TaskSpec
+) -> PolicyRefusalError | None:
+    """Return a refusal if a task needs a waiver that the data set `name` does not have."""
+    if dataset.privacy_waived or (gap := find_privacy_gap(limits, dataset, spec)) is None:
+        return None
+    return PolicyRefusalError(
+        Rule.PRIVACY,
+        f"the data set {name} requires differential privacy per patient, and {gap}. Ask the task's author "
+        f"for a version that has it, or see what a waiver would expose: `collegium hospital waive {name}`",
+    )
+
+
+def find_masking_refusals(policy: Policy, spec: TaskSpec) -> Iterator[PolicyRefusalError]:
+    """Yield a refusal unless the task and the policy agree on secure aggregation."""
     if policy.secure_aggregation is not None and not spec.training.secure_aggregation:
         yield PolicyRefusalError(
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"
@@ -336,6 +335,24 @@ def find_privacy_refusals(policy: Policy, spec: TaskSpec) -> Iterator[PolicyRefu
         yield PolicyRefusalError(
             Rule.SECURE_AGGREGATION, "the task needs secure_aggregation and peers in the policy"
         )
+
+
+def _find_grant_refusals(
+    policy: Policy, grant: Grant, spec: TaskSpec, use: JobKind, now_unix_s: float
+) -> Iterator[PolicyRefusalError]:
+    if now_unix_s >= grant.expires_unix_s:
+        yield PolicyRefusalError(
+            Rule.EXPIRED,
+            f"the task's approval expired on {format_unix_time(grant.expires_unix_s)}; approve it again",
+        )
+    if use not in grant.uses:
+        yield PolicyRefusalError(
+            Rule.DATASETS, f"the task is not approved for '{use}'; approve it again, and add `--use {use}`"
+        )
+    if refusal := find_privacy_refusal(
+        policy.privacy, grant.dataset, policy.get_dataset(grant.dataset), spec
+    ):
+        yield refusal
 
 
 def _find_training_refusals(policy: Policy, training: Training) -> Iterator[PolicyRefusalError]:
@@ -372,8 +389,8 @@ def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iter
         )
 
 
-def read_policy(path: Path) -> Policy:
-    """Read and validate a policy file.
+def read_policy(path: Path, convert: Callable[[str], str] = str) -> Policy:
+    """Read and validate a policy file, after applying `convert` to its text.
 
     Raises:
         PolicyRefusalError: The file is missing or invalid, is not a regular file, or could have been written
@@ -381,7 +398,7 @@ def read_policy(path: Path) -> Policy:
     """
     try:
         data = _read_safely(path)
-        return parse_policy(decode_text(data))
+        return parse_policy(convert(decode_text(data)))
     except OSError as error:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
     except ValueError as error:
@@ -410,14 +427,6 @@ def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> boo
     return (today in window.days and moment >= start) or (yesterday in window.days and moment < end)
 
 
-def _permits_use(policy: Policy, task_digest: str, use: JobKind, folder: Path | None) -> bool:
-    if folder is None:
-        return any(use in dataset.uses for dataset in policy.datasets)
-    uses = {Path(dataset.folder).resolve(): dataset.uses for dataset in policy.datasets}
-    is_named = policy.task_datasets.get(task_digest) == folder.name
-    return use in uses.get(folder.resolve(), uses.get(folder.resolve().parent, ()) if is_named else ())
-
-
 def _read_safely(path: Path) -> bytes:
     """Read the file, raising ValueError if another user could have written it."""
     _require_trusted_owner(path.parent.stat(), f"the folder {path.parent}")
@@ -444,11 +453,21 @@ def _require_trusted_owner(status: os.stat_result, what: str) -> None:
 def parse_policy(data: str) -> Policy:
     """Parse a policy from JSON. Raises `ValueError`, which names the invalid field."""
     try:
-        # Pydantic would silently keep the last of two duplicate keys, so check for them first.
-        json.loads(data, object_pairs_hook=_reject_duplicate_keys)
+        fields = load_fields(data)
+        if isinstance(fields, dict) and fields.get("schema") == OLD_SCHEMA:
+            raise ValueError(
+                f"{OLD_SCHEMA} is an earlier version's schema; `collegium hospital upgrade` converts it. "
+                "The limits are kept, and you then approve your tasks again"
+            )
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(describe_validation_error(error, "the policy")) from None
+
+
+def load_fields(data: str) -> Any:
+    """Parse JSON. Raises `ValueError`, also for a duplicate key, of which Pydantic would keep the last."""
+    try:
+        return json.loads(data, object_pairs_hook=_reject_duplicate_keys)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
 

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from contracts.protocol.terms import format_unix_time
 from contracts.sanitize import join_names, quote, sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Ia3, Lora
@@ -18,7 +19,8 @@ from contracts.task.data import (
 )
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.site.policy.schema import Policy, find_privacy_refusals
+from tier_local.site.policy.budgets import count_granted_results
+from tier_local.site.policy.schema import Grant, Policy, find_masking_refusals
 
 MIN_STEPS = 10
 MIN_BATCH_SIZE = 8
@@ -88,7 +90,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
                 f" in up to {len(get_strata(data))} strata and a pool" if data.loss_weights == "equal" else ""
             ),
         ),
-        ("Statistics", "rounded counts by label and feature, for the hub, if your policy lists that use"),
+        ("Statistics", "rounded counts by label and feature, for the hub, if you grant that use"),
     ]
     if (privacy := spec.privacy) is not None:
         rows = list(
@@ -104,20 +106,38 @@ def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) ->
         "Each round": f"{steps} DP-SGD steps, each on {privacy.sample_rate:.2%} of your {privacy.unit}s",
         "Sends": f"to your network's server: {updates} numbers per round, and for each vote your summed "
         "held-out losses; all with noise",
-        "Statistics": "noisy counts by label and feature, for the hub, if your policy lists that use",
+        "Statistics": "noisy counts by label and feature, for the hub, if you grant that use",
         "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
         f"{privacy.max_steps} steps and {privacy.max_votes} votes; your site recomputes and enforces this",
     }
 
 
+def describe_grant(spec: TaskSpec, grant: Grant) -> list[str]:
+    """Return lines that say what a grant permits a task."""
+    results = {"train": "updates", "evaluate": "votes", "statistics": "sets of statistics"}
+    limits = (f"{count_granted_results(spec, grant.rounds, use)} {results[use]}" for use in grant.uses)
+    rows = [
+        ("Data set", grant.dataset),
+        ("Uses", ", ".join(grant.uses)),
+        ("Rounds", f"{grant.rounds}; with repeated ones, your site sends at most {', '.join(limits)}"),
+        ("Expires", format_unix_time(grant.expires_unix_s)),
+    ]
+    return [f"{label + ':':<13}{text}" for label, text in rows]
+
+
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
     """Return a warning for each task or policy setting that could expose a single patient record."""
-    refusals = find_privacy_refusals(policy, spec)
+    refusals = find_masking_refusals(policy, spec)
     risks = [Risk("refused_by_policy", f"Your site will refuse it: {each.detail}.") for each in refusals]
     if spec.privacy is not None:
         # Its guarantee holds whatever the other settings are.
         return [*risks, *_privacy_risks(spec.privacy)]
-    return [*risks, *_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), *_policy_risks(policy)]
+    no_noise = Risk(
+        "no_noise",
+        "The task adds no noise, so it runs only on a data set for which you have waived differential "
+        "privacy. Your network's server, and others, may then be able to recover single records.",
+    )
+    return [*risks, *_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), no_noise]
 
 
 def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
@@ -125,7 +145,9 @@ def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
         yield Risk("weak_privacy", f"An ε above {MAX_EPSILON} or a δ above {MAX_DELTA:g} guarantees little.")
     if privacy.unit == "record":
         yield Risk(
-            "record_unit", "ε holds per record. A patient with several records is protected much less."
+            "record_unit",
+            "ε holds per record, so a patient with several records is protected much less. The data set "
+            "must be registered with --one-row-per-person, or have a waiver.",
         )
 
 
@@ -262,22 +284,6 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
             "free_text",
             "The model learns free text. Whoever gets the model may make it repeat responses from your "
             "records; `max_completion_tokens` in the policy limits their length.",
-        )
-
-
-def _policy_risks(policy: Policy) -> Iterator[Risk]:
-    if policy.privacy is not None:
-        return
-    yield Risk(
-        "no_noise",
-        "The task adds no noise. Your network's server chooses the adapter that each round starts from, "
-        "and a dishonest one can learn about single records under any task. Set `privacy` to prevent that.",
-    )
-    if policy.work.max_steps_per_task is None and policy.work.max_epochs_per_task is None:
-        yield Risk(
-            "unlimited_steps",
-            "Your policy does not limit the total steps of a task, so the server can repeat rounds and "
-            "compare the updates. Set `work.max_steps_per_task`.",
         )
 
 

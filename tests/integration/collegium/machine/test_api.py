@@ -43,6 +43,7 @@ def client(file: Path) -> TestClient:
                 "approve_plugin",
                 "approve_task",
                 "change_policy",
+                "waive_privacy",
                 "personalize_model",
                 "export_model",
                 "download_export",

@@ -79,7 +79,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def hospital(templates: Path, tmp_path: Path) -> Path:
     home = shutil.copytree(templates / "hospital", tmp_path / "hospital")
-    write_policy(home / "policy/policy.json", build_default_policy("north", home / "records"))
+    write_policy(home / "policy/policy.json", build_default_policy("north"))
     return home
 
 
@@ -97,7 +97,7 @@ def test_restored_hospital_keeps_key_and_withdrawals_but_is_paused(hospital: Pat
         assert len(ledger.withdrawn_hashes()) == 1
     tokens = [(home / "api/operator.token").read_text().strip() for home in (hospital, new)]
     assert [ApiStore(after.file).authenticate(token) is not None for token in tokens] == [False, True]
-    assert [each.folder for each in after.read_policy().datasets] == [str(new / "records")]
+    assert after.read_policy() == before.read_policy()
     assert len(ApiStore(after.file).list_events()) == 2, "the withdrawal and the restore"
     assert file.stat().st_mode & 0o077 == 0
     restore(file, exit_code=3)

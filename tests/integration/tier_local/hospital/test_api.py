@@ -2,6 +2,7 @@
 
 import json
 import secrets
+import time
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 
 from contracts.task.privacy import DifferentialPrivacy
-from tests.support.local_policies import PRIVACY
+from tests.support.local_policies import GRANT, PRIVACY, make_private
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
 from tests.support.plugins import make_wheel
@@ -23,8 +24,9 @@ from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.privacy_budget import TaskAccount
 from tier_local.site.policy.schema import read_policy
 
-SPEC = task_spec()
+SPEC = make_private(task_spec(), unit="patient")
 TASK = f"/v1/tasks/{SPEC.digest}"
+APPROVAL = f"{TASK}/approval?dataset=default"
 RECORD = {"text": "Zyxwvut has a cough", "label": "a"}
 
 
@@ -35,7 +37,7 @@ def home(tmp_path: Path) -> Path:
     set_settings(
         home / "hospital.toml", name="north", network="aurora", ca_fingerprint="00" * 32, data_folder=".."
     )
-    write_policy(home / "policy/policy.json", build_default_policy("north", tmp_path))
+    write_policy(home / "policy/policy.json", build_default_policy("north"))
     store_offered_task(home / "state", SPEC)
     return home
 
@@ -47,12 +49,42 @@ def client(home: Path) -> TestClient:
 
 def test_decisions_about_a_task_reach_the_policy(client: TestClient, home: Path) -> None:
     assert client.get(TASK).json()["status"] == "pending"
-    for decision, status in (("refusal", "refused"), ("approval", "approved"), ("refusal", "refused")):
-        client.put(f"{TASK}/{decision}").raise_for_status()
+    refusal = f"{TASK}/refusal"
+    for decision, status in ((refusal, "refused"), (APPROVAL, "approved"), (refusal, "refused")):
+        client.put(decision).raise_for_status()
         assert [each["status"] for each in client.get("/v1/tasks").json()["items"]] == [status]
         assert read_policy(home / "policy/policy.json").approves(SPEC.digest) == (status == "approved")
     assert client.post(f"{TASK}/base-model").json()["code"] == "not_approved"
     assert client.put(f"/v1/tasks/0x{'0' * 64}/approval").status_code == 404
+
+
+def test_an_approval_names_its_data_set_and_is_reviewed_first(client: TestClient) -> None:
+    assert client.put(f"{TASK}/approval").json()["code"] == "no_dataset"
+    assert client.put(f"{TASK}/approval?dataset=missing").status_code == 404
+    query = "dataset=default&use=statistics&rounds=17&days=1"
+    review = client.get(f"{TASK}?{query}").json()
+    assert (review["grant"], any("17" in line for line in review["description"][-4:])) == (None, True)
+    grant = client.put(f"{TASK}/approval?{query}").json()["grant"]
+    assert (grant["dataset"], grant["uses"], grant["rounds"]) == ("default", ["statistics"], 17)
+    assert grant["expires_unix_s"] == pytest.approx(time.time() + 86_400, abs=600)
+
+
+def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClient, home: Path) -> None:
+    store_offered_task(home / "state", plain := task_spec())
+    approval, url = f"/v1/tasks/{plain.digest}/approval?dataset=default", "/v1/datasets/default/waiver"
+
+    def read_disclosure() -> dict[str, str]:
+        return {"disclosure_digest": client.get(url).json()["disclosure_digest"]}
+
+    stale = read_disclosure()
+    (home.parent / "heldout.jsonl").write_text(json.dumps(RECORD))
+    assert client.put(url).status_code == 422
+    assert client.put(url, json=stale).json()["code"] == "wrong_disclosure"
+    assert client.put(approval).json()["code"] == "privacy_required"
+    assert client.put(url, json=read_disclosure()).json()["is_waived"]
+    assert client.put(approval).json()["status"] == "approved"
+    assert client.delete(url).status_code == 204
+    assert not client.get("/v1/datasets").json()["items"][0]["privacy_waived"]
 
 
 def test_pause_shows_in_readiness_and_metrics(client: TestClient) -> None:
@@ -64,14 +96,14 @@ def test_pause_shows_in_readiness_and_metrics(client: TestClient) -> None:
 
 
 def test_stale_policy_change_cannot_undo_a_refusal(client: TestClient) -> None:
-    client.put(f"{TASK}/approval")
+    client.put(APPROVAL).raise_for_status()
     stale = client.get("/v1/policy")
     assert client.get("/v1/policy", headers={"If-None-Match": stale.headers["ETag"]}).status_code == 304
     client.put(f"{TASK}/refusal")
     for read, status in ((stale, 412), (client.get("/v1/policy"), 200)):
         changes, headers = read.json() | {"min_records": 9}, {"If-Match": read.headers["ETag"]}
         assert client.patch("/v1/policy", json=changes, headers=headers).status_code == status
-    assert client.get("/v1/policy").json() == stale.json() | {"min_records": 9, "tasks": []}
+    assert client.get("/v1/policy").json() == stale.json() | {"min_records": 9, "grants": {}}
 
 
 @pytest.mark.parametrize(
@@ -80,7 +112,9 @@ def test_stale_policy_change_cannot_undo_a_refusal(client: TestClient) -> None:
         {"min_record": 5},
         {"min_records": "5"},
         {"kill_switch_file": "policy.json"},
-        {"datasets": [{"folder": "/etc", "uses": ["train"]}]},
+        {"privacy": None},
+        {"datasets": {"default": {"privacy_waived": True}}},
+        {"grants": {SPEC.digest: GRANT}},
     ],
 )
 def test_invalid_policy_changes_nothing(client: TestClient, changes: dict[str, Any]) -> None:
@@ -131,7 +165,7 @@ def test_privacy_budget_shows_epsilon_and_unit(client: TestClient, home: Path) -
 
 
 def test_records_outside_the_sites_folder_are_never_replaced(client: TestClient) -> None:
-    client.put(f"{TASK}/approval")
+    client.put(APPROVAL).raise_for_status()
     assert client.post(f"{TASK}/dataset?register=true", content=b"x").json()["code"] == "external_data_folder"
 
 

@@ -71,9 +71,8 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def register(home: Path, task: Path, file: Path, exit_code: int = 0) -> None:
-    run(
-        "hospital", "dataset", file, NOTE, "--spec", task, "--config", home, "--register", exit_code=exit_code
-    )
+    options = ["--spec", task, "--config", home, "--dataset", "default", "--register"]
+    run("hospital", "dataset", file, NOTE, *options, exit_code=exit_code)
 
 
 @pytest.fixture
@@ -81,7 +80,7 @@ def home(task: Path, tmp_path: Path) -> Path:
     (home := tmp_path / "site").mkdir()
     paths = {"data_folder": "records", "model_cache": str(task.with_name("models"))}
     set_settings(home / "hospital.toml", name="north", network="aurora", ca_fingerprint="00" * 32, **paths)
-    write_policy(home / "policy" / "policy.json", build_default_policy("north", home / "records"))
+    write_policy(home / "policy" / "policy.json", build_default_policy("north"))
     register(home, task, export(tmp_path / "note.csv", 1))
     return home
 

@@ -30,10 +30,10 @@ from tests.support.replies import decode_success
 from tier_local.data.records import RECORD_FILES, count_lines
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.api import API
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.operations import Hospital, Registration
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.approval import build_grant, store_offered_task
 from tier_local.site.policy.egress import LOG_FILE
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -132,11 +132,10 @@ def test_a_refusal_during_the_work_keeps_the_earlier_result(
     site: Site, task: DraftedTask, rule: Rule
 ) -> None:
     hospital, before = site.hospital, personalize(site, task)
-    datasets = [{"folder": str(site.home / "records"), "uses": ["train"]}]
     actions = {
         Rule.CONSENT: lambda _: hospital.withdraw([], [1], [], dry_run=False),
         Rule.KILL_SWITCH: lambda _: hospital.set_paused(True),
-        Rule.DATASETS: lambda _: hospital.change_policy({"datasets": datasets}, None),
+        Rule.DATASETS: lambda _: hospital.approve_task(task.spec, build_grant("default", 1, ["train"])),
     }
     with pytest.raises(PolicyRefusalError) as refusal:
         personalize(site, task, actions[rule])
@@ -235,8 +234,11 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
         drafted = collegium.draft(rows, tmp_path / "model", **options)
     built = drafted.update(training={"steps": 10, "epochs": None}).build(tmp_path / "task")
     assert built.spec.data.kind == case
-    (site := Site(tmp_path / "site")).hospital.approve_task(built.spec.digest)
-    site.hospital.check_dataset(built.spec, write_rows(tmp_path / "rows", rows), (), print, register=True)
+    (site := Site(tmp_path / "site")).run("waive", "default", "--yes")
+    site.approve(built.spec)
+    site.hospital.check_dataset(
+        built.spec, write_rows(tmp_path / "rows", rows), (), print, register=Registration()
+    )
     result = site.run("personalize", built.folder, "--digest", built.spec.initial_adapter_digest)
     losses = {name: each["loss_nats"]["value"] for name, each in result["comparison"]["models"].items()}
     assert max(losses["alone"], losses["personalized"]) < losses["shared"]

@@ -8,7 +8,6 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.job import PARENT
 from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
-from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tier_local.messages import is_failure
 from tier_local.rules import Rule
@@ -56,7 +55,8 @@ def test_a_data_set_cannot_lie_outside_the_data_folder(site: Site, table: Drafte
     site.run("approve", "--spec", table.file, "--yes", "--dataset", "../state", exit_code=2)
     (site.home / "elsewhere").mkdir()
     (site.home / "records" / "link").symlink_to(site.home / "elsewhere")
-    site.run("approve", "--spec", table.file, "--yes", "--dataset", "link")
+    site.run("waive", "link", "--yes")
+    site.approve(table.spec, "link")
     assert decode_refusal_rule(site.request(table, "train")) is Rule.DATASETS
 
 
@@ -76,10 +76,10 @@ def test_statistics_hide_small_groups_of_patients(site: Site, table: DraftedTask
 def test_statistics_need_the_hospitals_consent(site: Site, table: DraftedTask) -> None:
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.TASKS
     site.join(table, "stays")
-    site.hospital.change_policy({"privacy": PRIVACY_LIMITS}, None)
+    site.run("waive", "stays", "--revoke")
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.PRIVACY
-    datasets = [{"folder": str(site.home / "records"), "uses": ["train", "evaluate"]}]
-    site.hospital.change_policy({"privacy": None, "datasets": datasets}, None)
+    site.run("waive", "stays", "--yes")
+    site.run("approve", "--spec", table.file, "--yes", "--dataset", "stays")
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.DATASETS
 
 

@@ -30,7 +30,9 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     task = DraftedTask(tmp_path, "stay-risk", ROWS, ["--plugin", wheel, "--trainer", "stay-risk"])
 
     site = Site(tmp_path / "site")
-    policy_digest = site.hospital.change_policy({"tasks": "any"}, None).digest
+    policy_digest = site.hospital.read_policy().digest
+    site.run("waive", "default", "--yes")
+    site.approve(task.spec)
     site.run("plugin", "approve", wheel, exit_code=3)
     site.run("plugin", "approve", wheel, "--digest", "11" * 32, exit_code=3)
     assert not (site.home / "models").exists()
@@ -38,7 +40,7 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     for work in ("train", "evaluate", "statistics"):
         assert decode_refusal_rule(site.request(task, work)) is Rule.PLUGINS
     with pytest.raises(ConflictError):
-        site.hospital.check_dataset(task.spec, task.rows, (), print, register=False)
+        site.hospital.check_dataset(task.spec, task.rows, (), print, register=None)
     assert str(installed.code_folder) not in sys.path
 
     site.run("plugin", "approve", wheel, "--digest", digest)

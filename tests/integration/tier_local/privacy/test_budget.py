@@ -19,12 +19,12 @@ from tier_local.hospital.operations import Hospital
 from tier_local.messages import UpdateReply
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.policy.approval import approve_task
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, lock_egress_log, read_rows, select_events
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
-LIMITS = PRIVACY_LIMITS | {"unit": "patient"}
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
 def site(task: DraftedTask, tmp_path: Path) -> Site:
     site = Site(tmp_path / "hospital")
     site.join(task)
-    site.hospital.change_policy({"privacy": LIMITS}, None)
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS}, None)
     return site
 
 
@@ -54,7 +54,9 @@ def approve_variant(site: Site, task: DraftedTask, **sections: Any) -> DraftedTa
     if sections.get("privacy"):
         sections["privacy"] = task.spec.privacy.model_dump() | sections["privacy"]
     variant.spec = changed(task.spec, **sections)
-    site.hospital.approve_task(variant.spec.digest)
+    # Not through the command, which would already refuse a weaker guarantee.
+    grant = site.hospital.read_policy().grants[task.spec.digest]
+    approve_task(site.hospital.settings.policy_file, variant.spec.digest, grant)
     return variant
 
 
@@ -129,7 +131,7 @@ def test_a_few_replays_are_free_but_not_any_number(site: Site, task: DraftedTask
 
 
 def test_an_appended_row_cannot_make_spent_budget_cheaper(site: Site, task: DraftedTask) -> None:
-    site.hospital.change_policy({"privacy": LIMITS | {"max_total_epsilon": 7}}, None)
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 7}}, None)
     assert [work_anew(site, task), work_anew(site, task)] == [None, None]
     spent = site.hospital.read_privacy_budget().total.epsilon
     with lock_egress_log(site.home / "state") as log:
@@ -169,14 +171,14 @@ def test_concurrent_jobs_cannot_share_a_charge(
 
 
 def test_tasks_share_one_budget_whatever_their_data_sets(site: Site, task: DraftedTask) -> None:
-    site.hospital.change_policy({"privacy": LIMITS | {"max_total_epsilon": 7}}, None)
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 7}}, None)
     other = approve_variant(site, task, name="other")
     assert [work_anew(site, each) for each in (task, task, other)] == [None, None, Rule.PRIVACY_BUDGET]
     shutil.copytree(site.home / "records", site.home / "copy").rename(site.home / "records/second")
-    site.hospital.approve_task(other.spec.digest, "second")
+    site.approve(other.spec, "second")
     assert work_anew(site, other) is Rule.PRIVACY_BUDGET
     before = site.hospital.read_privacy_budget().total.epsilon
-    site.hospital.change_policy({"privacy": LIMITS}, None)
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS}, None)
     assert work_anew(site, other) is None
     assert site.hospital.read_privacy_budget().total.epsilon > before
 

@@ -178,7 +178,7 @@ def test_a_hostile_chat_template_does_not_show_that_a_record_exists(tmp_path: Pa
     (tmp_path / "draft.json").write_text(json.dumps(with_privacy(draft(data=data))))
     spec = collegium.Task.load(tmp_path / "draft.json", tmp_path / "models").build(tmp_path / "task").spec
     site = make_site(tmp_path, spec.training.trainer)
-    site.policy_file.write_text(json.dumps(policy_fields(tmp_path)))
+    site.policy_file.write_text(json.dumps(policy_fields()))
     for file in site.data_folder.iterdir():
         texts = enumerate([WORD, f"{file.name} 1", f"{file.name} 2"])
         rows = (

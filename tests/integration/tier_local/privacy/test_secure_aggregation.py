@@ -227,7 +227,7 @@ def test_a_private_round_that_would_exceed_the_reply_limit_spends_nothing(tmp_pa
 
 def test_a_private_round_logs_its_key_and_may_use_the_last_permitted_steps(tmp_path: Path) -> None:
     network = create(tmp_path, draft=with_privacy(TABLE), steps=2)
-    network.permit(**PINS, work=policy_fields(tmp_path)["work"] | {"max_steps_per_task": 2})
+    network.permit(**PINS, work=policy_fields()["work"] | {"max_steps_per_task": 2})
     network.train()
     entries = [row.entry for row in read_rows(network.hospitals[VICTIM].state)]
     kinds = [each.payloads[0].kind if each.kind == "egress" else each.kind for each in entries]

@@ -202,6 +202,7 @@ def test_deployed_workflows_and_scripts_match_the_simulator(
     (file := tmp_path / "task.json").write_bytes(spec.canonical_bytes())
     peers = {site: federation.kits[site].read_key_fingerprint() for site in SITES}
     permit(workflows=[workflow], peers=peers, plugins=[plugin])
+    federation.approve(spec)
     for job in (
         arguments(federation, tmp_path / "deployed", workflow),
         federation.world.job("train", tmp_path),
@@ -242,6 +243,7 @@ def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulato
     try:
         for site in SITES:
             federation.change_policy(site, share_gradients=True)
+            federation.approve(spec)
             exit_codes.append(
                 run(*arguments(federation, tmp_path / "deployed", "gradients"), *task).returncode
             )
@@ -257,6 +259,7 @@ def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federati
     spec = federation.world.spec
     spec = changed(spec, training=spec.training.model_dump(mode="json") | {"inner_rounds": 3})
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    federation.approve(spec)
     done = run(*arguments(federation, tmp_path, "inner-rounds"), "--spec", str(tmp_path / "task.json"))
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
     first, second = (

@@ -5,17 +5,20 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
+import pytest
+
 from collegium.system.settings_file import render_toml
 from deploy.consortium.deployed.consortium import DeployedConsortium, InnerMode, build_network_table
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.layout import RunLayout
 from deploy.demo.cli import approve_at_all_hospitals
 from tests.support.consortium import SPEC, create_consortium
-from tests.support.local_policies import make_spec
+from tests.support.local_policies import make_private, make_spec
 from tier_local.messages import JOB_KIND_LABELS
 from tier_local.network import Network
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import find_refusals, read_policy
+from tier_local.site.policy.schema import Dataset, find_refusals, read_policy
+from tier_local.site.simulated import create_simulated_hospital
 
 
 class CommandsDouble:
@@ -62,11 +65,27 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
     for site in network.sites:
         assert site.policy_file is not None
         policy = read_policy(site.policy_file)
-        assert policy.site == site.name
+        assert (policy.site, policy.has_waiver(SPEC.digest)) == (site.name, True)
         for use in JOB_KIND_LABELS:
-            assert list(find_refusals(policy, SPEC, use, 0, site.data_folder)) == []
-            assert [each.rule for each in find_refusals(policy, SPEC, use, 0, tmp_path)] == [Rule.DATASETS]
+            assert list(find_refusals(policy, SPEC, use, 0)) == []
             assert [each.rule for each in find_refusals(policy, make_spec(), use, 0)] == [Rule.TASKS]
+
+
+@pytest.mark.parametrize(
+    ("privacy", "dataset"),
+    [
+        ({"unit": "patient"}, Dataset()),
+        ({"unit": "record"}, Dataset(one_row_per_person=True)),
+        ({"unit": "patient", "epsilon": 9}, Dataset(privacy_waived=True)),
+    ],
+)
+def test_a_simulated_hospital_declares_only_what_a_private_task_needs(
+    tmp_path: Path, privacy: dict[str, Any], dataset: Dataset
+) -> None:
+    spec = make_private(make_spec(), **privacy)
+    policy = read_policy(create_simulated_hospital(tmp_path, "north", tmp_path, spec).policy_file)
+    assert policy.get_dataset("default") == dataset
+    assert not list(find_refusals(policy, spec, "train", 0))
 
 
 def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:
@@ -75,7 +94,7 @@ def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_p
     assert approve_at_all_hospitals(layout, second) == len(network.sites)
     for site in network.sites:
         policy = read_policy(layout.policy_file("one", site.name))
-        assert (policy.tasks, policy.digest) == ((SPEC.digest, second), site.policy_digest)
+        assert (tuple(policy.grants), policy.digest) == ((SPEC.digest, second), site.policy_digest)
 
 
 def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:

@@ -74,13 +74,13 @@ def test_invalid_spec_is_bad_input(hospital: Hospital) -> None:
 def test_check_describes_every_limit(hospital: Hospital) -> None:
     open_output = run("policy", "check", hospital.policy_file).stdout
     assert "no limit" in open_output
-    assert "not required" in open_output
+    assert "WAIVED" in open_output
     window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
     hospital.permit(
         privacy=PRIVACY_LIMITS, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77
     )
     output = run("policy", "check", hospital.policy_file).stdout
-    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "per record", "12 in total"):
+    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "privacy required", "12 in total"):
         assert expected in output
 
 

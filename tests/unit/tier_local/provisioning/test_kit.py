@@ -171,18 +171,13 @@ def test_hospital_doctor_notes_missing_test_records(
     assert [check.state for check in found if check.name == "records for testing"] == [state]
 
 
-def test_hospital_doctor_checks_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
+def test_hospital_doctor_checks_the_policy(hospital: HospitalSettings) -> None:
     file = hospital.policy_file
-    first = json.loads(file.read_bytes())
     file.with_name("STOP").touch()
     assert "STOP" in failed_checks(hospital)["policy"]
     file.with_name("STOP").unlink()
-    file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
+    file.write_text(json.dumps(policy_fields(site="hospital-2")))
     assert "policy of hospital-2" in failed_checks(hospital)["policy"]
-    file.write_text(
-        json.dumps(first | {"datasets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
-    )
-    assert "`train` and `evaluate`" in failed_checks(hospital)["policy"]
     file.unlink()
     assert "No such file" in failed_checks(hospital)["policy"]
 

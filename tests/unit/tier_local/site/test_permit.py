@@ -145,7 +145,7 @@ def test_a_site_whose_policy_is_missing_refuses_everything(hospital: Hospital) -
 
 
 def work_limits(**limits: Any) -> dict[str, Any]:
-    return {"work": policy_fields(Path("/"))["work"] | limits}
+    return {"work": policy_fields()["work"] | limits}
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,8 @@ def work_limits(**limits: Any) -> dict[str, Any]:
         ({"site": "hospital-2"}, Rule.SITE),
         ({"tasks": ["0x" + "ee" * 32]}, Rule.TASKS),
         ({"base_models": ["0x" + "ee" * 32]}, Rule.BASE_MODELS),
-        ({"datasets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATASETS),
+        ({"grant": {"uses": ["evaluate", "statistics"]}}, Rule.DATASETS),
+        ({"grant": {"expires_unix_s": NOON_UNIX_S}}, Rule.EXPIRED),
         (work_limits(max_steps_per_round=9), Rule.STEPS_PER_ROUND),
         (work_limits(max_steps_per_day=9), Rule.STEPS_PER_DAY),
         (work_limits(max_steps_per_task=9), Rule.STEPS_PER_TASK),
@@ -208,7 +209,15 @@ def test_epochs_use_the_effective_batch_size(hospital: Hospital) -> None:
 
 @pytest.mark.parametrize(
     "changes",
-    [{"tasks": ["0x" + "ee" * 32]}, {"min_records": 25}, {"site": "hospital-2"}, {"unheard_of": 1}],
+    [
+        {"tasks": ["0x" + "ee" * 32]},
+        {"grant": {"dataset": "other"}},
+        {"grant": {"expires_unix_s": 0}},
+        {"privacy": PRIVACY_LIMITS},
+        {"min_records": 25},
+        {"site": "hospital-2"},
+        {"unheard_of": 1},
+    ],
 )
 def test_policy_tightened_during_a_job_blocks_the_result(hospital: Hospital, changes: dict[str, Any]) -> None:
     permit = hospital.admit()
@@ -277,7 +286,8 @@ def test_task_steps_never_expire_and_exclude_other_tasks(hospital: Hospital) -> 
     train(hospital)
     hospital.now_unix_s += 1000 * DAY_S
     assert refused_rule(hospital.admit) is Rule.STEPS_PER_TASK
-    hospital.policy.admit(build_request(make_spec(seed=2)))
+    hospital.spec = make_spec(seed=2)
+    hospital.admit()
 
 
 def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> None:
@@ -290,6 +300,40 @@ def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> Non
 def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_round=1, max_steps_per_day=1, max_epochs_per_round=0.1))
     evaluate(hospital)
+
+
+@pytest.mark.parametrize(("work", "limit"), [(train, 2), (evaluate, 6)])
+def test_a_server_that_repeats_a_round_is_stopped_by_the_log(
+    hospital: Hospital, work: Any, limit: int
+) -> None:
+    hospital.permit(grant={"rounds": 1})
+    seeds = iter(range(100))
+    repeat = partial(work, hospital) if work is evaluate else lambda: work(hospital, next(seeds))
+    for _ in range(limit):
+        repeat()
+    assert refused_rule(repeat) is Rule.ROUNDS
+    hospital.permit(grant={"rounds": 1, "expires_unix_s": NOON_UNIX_S + 1})
+    assert refused_rule(repeat) is Rule.ROUNDS, "a new grant does not start the count anew"
+    hospital.permit(grant={"rounds": 2})
+    repeat()
+
+
+def test_a_grant_has_room_for_retries_and_aborted_rounds_but_no_further_round(hospital: Hospital) -> None:
+    hospital.permit(grant={"rounds": 2})
+    for seed, round_number in enumerate([1, 1, 2]):
+        hospital.begin(hospital.admit(round_number=round_number))  # and then the process dies
+        for _retry in range(3):
+            train(hospital, seed, round_number=round_number)
+            evaluate(hospital)
+    assert refused_rule(partial(hospital.admit, round_number=3)) is Rule.ROUNDS
+
+
+def test_concurrent_jobs_cannot_exceed_a_grant(hospital: Hospital) -> None:
+    hospital.permit(grant={"rounds": 1})
+    *permitted, last = [hospital.begin(hospital.admit()) for _ in range(3)]
+    for seed, permit in enumerate(permitted):
+        permit.release(training_result(seed))
+    assert refused_rule(last.release, training_result(9)) is Rule.ROUNDS
 
 
 def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
@@ -415,6 +459,7 @@ def test_a_vote_releases_nothing_but_losses(hospital: Hospital, result: Any) -> 
 
 def test_a_masked_task_releases_no_plain_update(hospital: Hospital) -> None:
     spec, sites = make_spec(secure_aggregation=True), ["hospital-1", "two", "three"]
+    hospital.spec = spec
     site = hospital.permit(**find_opt_ins(spec, sites)).policy.site.model_copy(update={"is_simulated": True})
     permit = SitePolicy(site, hospital.transport).admit(build_request(spec, members=sites))
     assert refused_rule(hospital.begin(permit).release, training_result()) is Rule.DESTINATIONS
@@ -447,7 +492,9 @@ def test_a_request_must_fit_its_job_and_task(hospital: Hospital, kind: Any, fiel
 
 def test_an_audit_needs_no_approval_and_gets_only_consenting_training_records(hospital: Hospital) -> None:
     hospital.permit(tasks=[], privacy=PRIVACY_LIMITS).store(["withdrawn", "kept"])
-    permit = hospital.policy.admit(LocalWork("audit", hospital.spec))
+    audit = LocalWork("audit", hospital.spec)
+    assert refused_rule(hospital.policy.admit, audit) is Rule.DATASETS, "no data set is implied"
+    permit = SitePolicy(hospital.policy.site.with_dataset("default")).admit(audit)
     withdrawn, kept = permit.read_raw()
     with open_ledger(hospital.state) as ledger:
         ledger.withdraw(ledger.hash_records([withdrawn]), 0)
@@ -467,7 +514,7 @@ def test_local_work_obeys_the_uses_and_the_kill_switch(
     hospital: Hospital, purpose: Any, only_use: str
 ) -> None:
     permit = hospital.policy.admit(request := LocalWork(purpose, hospital.spec))
-    hospital.permit(datasets=[{"folder": str(hospital.folder / "records"), "uses": [only_use]}])
+    hospital.permit(grant={"uses": [only_use]})
     assert refused_rule(hospital.policy.admit, request) is Rule.DATASETS
     (hospital.permit().folder / "STOP").touch()
     assert refused_rule(permit.read_raw) is Rule.KILL_SWITCH

@@ -25,9 +25,7 @@ def give_policy(world: LocalWorld, number: int, **changes: Any) -> Path:
     folder = world.folder / "sites" / f"hospital-{number}"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     fields = policy_fields(
-        folder,
         site=f"hospital-{number}",
-        datasets=[{"folder": str(world.hospital(number)), "uses": ["train", "evaluate"]}],
         tasks=[world.spec.digest],
         base_models=[world.spec.base_model.digest],
         share_error_messages=False,

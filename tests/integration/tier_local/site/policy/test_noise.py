@@ -68,7 +68,7 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
     )
     spec = make_private(spec)
     (tmp_path / "policy.json").write_text(
-        json.dumps(policy_fields(tmp_path, tasks=[spec.digest], privacy=PRIVACY_LIMITS))
+        json.dumps(policy_fields(tasks=[spec.digest], privacy=PRIVACY_LIMITS))
     )
     parent = build_trap(spec, model_folder, text)
 

@@ -17,7 +17,7 @@ from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
-from tests.support.local_policies import policy_fields
+from tests.support.local_policies import approve_if_open, policy_fields
 from tests.support.local_world import draft, write_records
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.site_requests import build_request
@@ -94,9 +94,7 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
         write_records(folder / "records" / name, 20, random.Random(1))
         with (folder / "records" / name).open("a") as file:
             file.writelines(f"{line}\n" for line in more_lines)
-    (folder / "policy.json").write_text(
-        json.dumps(policy_fields(folder, **{"min_group_records": 5} | policy))
-    )
+    (folder / "policy.json").write_text(json.dumps(policy_fields(**{"min_group_records": 5} | policy)))
     (folder / "policy.json").chmod(0o600)
     return SiteFile(
         site="hospital-1",
@@ -110,6 +108,7 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
 
 
 def send_request(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: Any) -> Meta:
+    approve_if_open(site.policy_file, spec)
     transport = TransportDouble()
     fields: Mapping[str, Any] = {
         "kind": kind,

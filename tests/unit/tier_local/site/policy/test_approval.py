@@ -1,6 +1,8 @@
 """A site works only on tasks that its hospital approved: the default, the commands and the warnings."""
 
 import json
+import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -9,14 +11,16 @@ from typer.testing import CliRunner, Result
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import partial_path
-from contracts.protocol.terms import MAX_ROUNDS
+from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.task import TaskSpec
+from tests.support.local_policies import GRANT, make_private, policy_fields
 from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.cli import app
+from tier_local.hospital.maintenance import upgrade
 from tier_local.messages import Meta, decode_heartbeat, encode_request
 from tier_local.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.rules import Rule
@@ -62,8 +66,10 @@ def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HospitalSetting
     return hospital
 
 
-def set_policy(hospital: HospitalSettings, **changes: object) -> None:
-    write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder) | changes)
+def set_policy(hospital: HospitalSettings, tasks: Sequence[str] = (), **changes: object) -> None:
+    """Write the default policy with a waiver, and grants for these tasks."""
+    own = {"grants": dict.fromkeys(tasks, GRANT), "datasets": {"default": {"privacy_waived": True}}}
+    write_policy(hospital.policy_file, build_default_policy(hospital.name) | own | changes)
 
 
 def send(hospital: HospitalSettings, spec: TaskSpec, **changes: Any) -> Meta:
@@ -75,6 +81,10 @@ def send(hospital: HospitalSettings, spec: TaskSpec, **changes: Any) -> Meta:
 
 def run(*arguments: object, typed: str = "") -> Result:
     return CliRunner().invoke(app, list(map(str, arguments)), input=typed)
+
+
+def approve(*arguments: object, typed: str = "") -> Result:
+    return run("approve", "--dataset", "default", *arguments, typed=typed)
 
 
 def statuses() -> dict[str, str]:
@@ -96,7 +106,7 @@ def test_a_new_site_refuses_every_task_before_it_opens_a_record(
 
 def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
-    assert run("approve", SPEC.digest, "--yes").exit_code == 0
+    assert approve(SPEC.digest, "--yes").exit_code == 0
     assert decode_failure(send(hospital, SPEC)) is None
     reseeded = make_spec(training=TRAINING | {"seed": 2})
     assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
@@ -112,7 +122,7 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
 
 def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
-    assert run("approve", SPEC.digest[2:], "--yes").exit_code == 0
+    assert approve(SPEC.digest[2:], "--yes").exit_code == 0
     assert statuses() == {SPEC.digest: "approved"}
     assert run("revoke", SPEC.digest[2:].upper()).exit_code == 0
     assert statuses() == {SPEC.digest: "pending"}
@@ -125,7 +135,7 @@ def test_approve_shows_the_task_and_asks_for_confirmation(
     hospital: HospitalSettings, typed: str, is_approved: bool
 ) -> None:
     send(hospital, SPEC)
-    done = run("approve", typed=typed)
+    done = approve(typed=typed)
     assert SPEC.digest in done.stderr
     assert "no_noise" in done.stderr
     assert done.exit_code == (0 if is_approved else ExitCode.REFUSED)
@@ -138,8 +148,8 @@ def test_the_server_cannot_choose_what_a_script_approves(hospital: HospitalSetti
     (offers / f"{SPEC.digest}.json").write_bytes(OTHER.canonical_bytes())
     (file := tmp_path / "task.json").write_bytes(OTHER.canonical_bytes())
     for arguments in ([], [SPEC.digest], [OTHER.digest[:12]], [SPEC.digest, "--spec", file]):
-        assert run("approve", "--yes", *arguments).exit_code == ExitCode.BAD_INPUT
-    assert read_policy(hospital.policy_file).tasks == ()
+        assert approve("--yes", *arguments).exit_code == ExitCode.BAD_INPUT
+    assert read_policy(hospital.policy_file).grants == {}
 
 
 def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
@@ -148,28 +158,112 @@ def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings
     before = read_policy(hospital.policy_file)
     (file := tmp_path / "task.json").write_text(json.dumps(json.loads(SPEC.canonical_bytes()), indent=2))
     for _ in range(2):
-        assert run("approve", "--spec", file, "--yes").exit_code == 0
+        assert approve("--spec", file, "--yes").exit_code == 0
     after = read_policy(hospital.policy_file)
-    assert after == before.model_copy(update={"tasks": (OTHER.digest, SPEC.digest)})
+    assert after == before.model_copy(
+        update={"grants": before.grants | {SPEC.digest: after.grants[SPEC.digest]}}
+    )
     assert hospital.policy_file.stat().st_mode & 0o777 == 0o640
     assert after.digest == before.digest, "the network's approval of the first task still holds"
-    set_policy(hospital, tasks="any", min_records=7)
-    assert read_policy(hospital.policy_file).digest != before.digest
 
 
-def test_approving_any_task_is_opt_in_and_flagged_by_the_doctor(
-    hospital: HospitalSettings, tmp_path: Path
-) -> None:
-    def state() -> str:
-        checks = hospital_checks(hospital, tmp_path / "hospital.toml", None)
-        return next(check.state for check in checks if check.name == "approved tasks")
+def test_an_approval_needs_a_data_set_and_grants_only_what_it_shows(hospital: HospitalSettings) -> None:
+    send(hospital, SPEC)
+    assert run("approve", SPEC.digest, "--yes").exit_code == ExitCode.BAD_INPUT
+    for wrong in ("--use=sell", "--rounds=0", "--days=0", "--days=100000"):
+        assert approve(SPEC.digest, "--yes", wrong).exit_code == ExitCode.BAD_INPUT
+    assert not read_policy(hospital.policy_file).grants
+    shown = approve(SPEC.digest, "--use=statistics", "--rounds=317", typed="yes\n").stderr
+    expiry = format_unix_time(read_policy(hospital.policy_file).grants[SPEC.digest].expires_unix_s)
+    assert all(each in shown for each in ("default", "317", expiry))
+    rules = [
+        decode_refusal_rule(send(hospital, SPEC, kind=kind)) for kind in ("train", "evaluate", "statistics")
+    ]
+    assert rules == [Rule.DATASETS, Rule.DATASETS, None]
 
+
+def test_an_approval_expires(hospital: HospitalSettings) -> None:
+    send(hospital, SPEC)
+    approve(SPEC.digest, "--yes", "--days=2")
+
+    def admit_after(days: int) -> None:
+        site = SitePolicy(hospital.site_file(), TransportDouble(), lambda: time.time() + days * 86_400)
+        site.admit(build_request(SPEC))
+
+    admit_after(1)
+    with pytest.raises(PolicyRefusalError) as caught:
+        admit_after(2)
+    assert caught.value.rule is Rule.EXPIRED
+    set_policy(hospital, grants={SPEC.digest: GRANT | {"expires_unix_s": 1}}, share_egress_summary=True)
+    assert statuses() == {SPEC.digest: "expired"}
+    assert decode_heartbeat(hospital.name, send(hospital, SPEC)).summary is None
+
+
+def test_a_task_without_noise_runs_only_during_a_waiver(hospital: HospitalSettings, tmp_path: Path) -> None:
+    def has_notice() -> bool:
+        return any(
+            each.name == "waivers" for each in hospital_checks(hospital, tmp_path / "hospital.toml", None)
+        )
+
+    write_policy(hospital.policy_file, build_default_policy(hospital.name))
+    digest = read_policy(hospital.policy_file).digest
+    send(hospital, SPEC)
+    assert run("waive", "default", typed="no\n").exit_code == ExitCode.REFUSED
+    assert run("waive", "other", "--yes").exit_code == 0
+    assert json.loads(approve(SPEC.digest, "--yes", "--json").stdout)["error"]["code"] == "privacy_required"
+    assert run("waive", "other", "--revoke").exit_code == 0
+    assert not has_notice()
+
+    assert run("waive", "default", typed="yes\n").exit_code == approve(SPEC.digest, "--yes").exit_code == 0
+    assert decode_failure(send(hospital, SPEC)) is None
+    assert has_notice()
+    assert read_policy(hospital.policy_file).digest == digest
+    assert run("waive", "default", "--revoke").exit_code == 0
+    assert decode_refusal_rule(send(hospital, SPEC)) is Rule.PRIVACY
+
+
+def test_a_waiver_does_not_cover_files_that_were_replaced_by_hand(hospital: HospitalSettings) -> None:
     set_policy(hospital, tasks=[SPEC.digest])
-    assert state() == "ok"
-    set_policy(hospital, tasks="any")
-    assert state() == "note"
-    assert decode_failure(send(hospital, OTHER)) is None
-    assert run("revoke", OTHER.digest).exit_code == ExitCode.BAD_INPUT
+    run("waive", "default", "--yes")
+    assert decode_failure(send(hospital, SPEC)) is None
+    with (hospital.data_folder / "train.jsonl").open("a") as file:
+        file.write(json.dumps({"text": "a new patient", "label": "a"}) + "\n")
+    assert decode_refusal_rule(send(hospital, SPEC)) is Rule.PRIVACY
+    run("waive", "default", "--yes")
+    assert decode_failure(send(hospital, SPEC)) is None
+
+
+@pytest.mark.parametrize("privacy", [{"unit": "record"}, {"epsilon": 8.1}, {"delta": 2e-5}])
+def test_the_default_policy_refuses_a_weaker_guarantee(
+    hospital: HospitalSettings, privacy: dict[str, Any]
+) -> None:
+    write_policy(hospital.policy_file, build_default_policy(hospital.name))
+    strong, weak = (make_private(SPEC, **{"unit": "patient"} | each) for each in ({}, privacy))
+    for spec, exit_code in ((strong, 0), (weak, ExitCode.REFUSED)):
+        store_offered_task(hospital.state_folder, spec)
+        assert approve(spec.digest, "--yes").exit_code == exit_code
+    set_policy(hospital, tasks=[weak.digest], datasets={})
+    assert decode_refusal_rule(send(hospital, weak)) is Rule.PRIVACY
+
+
+@pytest.mark.parametrize(("privacy", "total"), [(None, 20), ({"unit": "record", "max_total_epsilon": 3}, 3)])
+def test_an_old_policy_permits_nothing_and_an_upgrade_keeps_only_its_limits(
+    hospital: HospitalSettings, tmp_path: Path, privacy: dict[str, Any] | None, total: float
+) -> None:
+    old = policy_fields(min_records=77) | {
+        "schema": "collegium.policy/1",
+        "tasks": "any",
+        "task_datasets": {SPEC.digest: "stays"},
+        "datasets": [{"folder": str(hospital.data_folder), "uses": ["train"]}],
+        "privacy": privacy and privacy | {"delta": 1e-6, "max_epsilon_per_task": 1},
+    }
+    del old["grants"]
+    write_policy(hospital.policy_file, old)
+    assert decode_refusal_rule(send(hospital, SPEC)) is Rule.POLICY_FILE
+    assert "collegium hospital upgrade" in run("tasks").stderr
+    upgrade(tmp_path / "hospital.toml")
+    new = read_policy(hospital.policy_file)
+    assert (new.grants, new.datasets, new.min_records, new.privacy.max_total_epsilon) == ({}, {}, 77, total)
 
 
 def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSettings) -> None:
@@ -186,6 +280,15 @@ def test_stored_offered_tasks_are_limited(hospital: HospitalSettings) -> None:
         store_offered_task(hospital.state_folder, last := make_spec(training=TRAINING | {"seed": seed}))
     assert len(list((hospital.state_folder / OFFERED_TASKS_FOLDER).iterdir())) == MAX_OFFERED_TASKS
     assert last in list_offered_tasks(hospital.state_folder)
+
+
+def test_offers_cannot_evict_an_approved_task(hospital: HospitalSettings, tmp_path: Path) -> None:
+    (file := tmp_path / "task.json").write_bytes(SPEC.canonical_bytes())
+    approve("--spec", file, "--yes")
+    for seed in range(2, MAX_OFFERED_TASKS + 4):
+        send(hospital, make_spec(training=TRAINING | {"seed": seed}))
+    stored = list_offered_tasks(hospital.state_folder)
+    assert (SPEC in stored, len(stored)) == (True, MAX_OFFERED_TASKS + 1)
 
 
 def test_impossible_round_number_is_rejected(hospital: HospitalSettings) -> None:
@@ -228,7 +331,7 @@ def test_settings_that_expose_records_get_a_warning(
 ) -> None:
     spec = make_spec(**parts)
     risks = find_risks(spec, read_policy(hospital.policy_file))
-    assert [risk.code for risk in risks] == [*codes, "no_noise", "unlimited_steps"]
+    assert [risk.code for risk in risks] == [*codes, "no_noise"]
     assert describe_task(spec)
 
 

@@ -22,7 +22,7 @@ from tier_local.site.policy.task_review import find_risks
 from tier_local.site.results import Acceptance, Update
 
 AVERAGE_DIGEST = "0x" + "33" * 32
-NO_WORK_LIMITS = policy_fields(Path("/"))["work"]
+NO_WORK_LIMITS = policy_fields()["work"]
 
 
 @pytest.fixture
@@ -94,7 +94,8 @@ def test_review_warns_about_gradient_averaging(hospital: Hospital) -> None:
     assert "gradient_averaging" in {risk.code for risk in risks}
 
 
-def test_policy_with_noise_cannot_share_gradients(hospital: Hospital) -> None:
+def test_gradient_averaging_needs_a_waiver(hospital: Hospital) -> None:
+    hospital.spec = make_spec(gradient_averaging=True)
     with pytest.raises(PolicyRefusalError) as caught:
-        read_policy(hospital.permit(share_gradients=True, privacy=PRIVACY_LIMITS).policy_file)
-    assert caught.value.rule is Rule.POLICY_FILE
+        hospital.permit(share_gradients=True, privacy=PRIVACY_LIMITS).admit()
+    assert caught.value.rule is Rule.PRIVACY

@@ -32,7 +32,7 @@ MONDAY_NOON = datetime(2026, 6, 1, 12, tzinfo=UTC).timestamp()
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    return write(tmp_path / "policy.json", policy_fields(tmp_path))
+    return write(tmp_path / "policy.json", policy_fields())
 
 
 def write(file: Path, fields: dict[str, Any] | str) -> Path:
@@ -52,11 +52,11 @@ def policy_error(file: Path) -> str:
 
 
 def make_policy(tmp_path: Path, **changes: Any) -> Policy:
-    return read_policy(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
+    return read_policy(write(tmp_path / "policy.json", policy_fields(**{"tasks": [SPEC.digest]} | changes)))
 
 
-def violated_rules(policy: Policy, use: JobKind = "train", data_folder: Path | None = None) -> list[Rule]:
-    return [refusal.rule for refusal in find_refusals(policy, SPEC, use, MONDAY_NOON, data_folder)]
+def violated_rules(policy: Policy, use: JobKind = "train") -> list[Rule]:
+    return [refusal.rule for refusal in find_refusals(policy, SPEC, use, MONDAY_NOON)]
 
 
 # Reading
@@ -75,16 +75,17 @@ def test_the_document_names_every_field_and_rule() -> None:
 
 
 def test_digest_depends_on_content_not_formatting(tmp_path: Path) -> None:
-    fields = policy_fields(tmp_path)
+    fields = policy_fields()
     one = read_policy(write(tmp_path / "one.json", json.dumps(fields)))
     other = read_policy(write(tmp_path / "other.json", json.dumps(dict(reversed(fields.items())), indent=4)))
     assert one.digest == other.digest
     assert make_policy(tmp_path, min_records=2).digest != one.digest
+    assert make_policy(tmp_path, tasks=[], datasets={}).digest == one.digest
 
 
-@pytest.mark.parametrize("name", sorted(policy_fields(Path("/"))))
+@pytest.mark.parametrize("name", sorted(policy_fields()))
 def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
-    fields = policy_fields(tmp_path)
+    fields = policy_fields()
     del fields[name]
     assert name in policy_error(write(tmp_path / "policy.json", fields))
 
@@ -93,7 +94,7 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     ("changes", "field"),
     [
         ({"unheard_of": True}, "unheard_of"),
-        ({"schema": "collegium.policy/2"}, "schema"),
+        ({"schema": "collegium.policy/3"}, "schema"),
         ({"min_records": 0}, "min_records"),
         ({"min_records": True}, "min_records"),
         ({"min_records": 1.5}, "min_records"),
@@ -103,16 +104,17 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
         ({"precisions": ["float8"]}, "precisions"),
         ({"trainers": []}, "trainers"),
         ({"max_completion_tokens": 0}, "max_completion_tokens"),
-        ({"tasks": ["0x00"]}, "tasks"),
-        ({"tasks": "some"}, "tasks"),
+        ({"tasks": ["0x00"]}, "grants"),
+        ({"grants": "any"}, "grants"),
+        ({"grant": {"dataset": "../state"}}, "dataset"),
+        ({"grant": {"uses": ["sell"]}}, "uses"),
+        ({"grant": {"rounds": None}}, "rounds"),
+        ({"grant": {"expires_unix_s": None}}, "expires_unix_s"),
         ({"share_error_messages": "no"}, "share_error_messages"),
         ({"share_error_messages": 0}, "share_error_messages"),
         ({"kill_switch_file": "../STOP"}, "kill_switch_file"),
         ({"kill_switch_file": ".."}, "kill_switch_file"),
-        ({"datasets": [{"folder": "records", "uses": ["train"]}]}, "datasets"),
-        ({"datasets": [{"folder": "/a/../b", "uses": ["train"]}]}, "datasets"),
-        ({"datasets": [{"folder": "/a", "uses": ["sell"]}]}, "datasets"),
-        ({"datasets": [{"folder": "/a", "uses": ["train"]}] * 2}, "datasets"),
+        ({"datasets": {"stays": {"privacy_waived": "no"}}}, "privacy_waived"),
         ({"hours": {"time_zone": "Mars/Olympus", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "../../etc/passwd", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "UTC", "windows": []}}, "windows"),
@@ -121,13 +123,13 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     ],
 )
 def test_schema_violation_permits_nothing(tmp_path: Path, changes: dict[str, Any], field: str) -> None:
-    assert field in policy_error(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
+    assert field in policy_error(write(tmp_path / "policy.json", policy_fields(**changes)))
 
 
 @pytest.mark.parametrize("number", ["NaN", "Infinity", "-Infinity", "1e400", "0", "-1", "1" + "0" * 5000])
 def test_invalid_numbers_in_privacy_settings_are_rejected(tmp_path: Path, number: str) -> None:
     for name in PRIVACY_LIMITS:
-        text = json.dumps(policy_fields(tmp_path, privacy=PRIVACY_LIMITS | {name: "NUMBER"}))
+        text = json.dumps(policy_fields(privacy=PRIVACY_LIMITS | {name: "NUMBER"}))
         policy_error(write(tmp_path / "policy.json", text.replace('"NUMBER"', number)))
 
 
@@ -225,28 +227,30 @@ def test_peers_must_include_the_site_and_enough_distinct_keys(
     file: Path, feature: dict[str, Any], keys: dict[int, str]
 ) -> None:
     peers = {f"hospital-{number}": digit * 64 for number, digit in keys.items()}
-    assert "peers: " in policy_error(write(file, policy_fields(file.parent, peers=peers, **feature)))
+    assert "peers: " in policy_error(write(file, policy_fields(peers=peers, **feature)))
 
 
 # Rules
 
 
 def test_an_open_policy_refuses_nothing(tmp_path: Path) -> None:
-    assert violated_rules(make_policy(tmp_path), data_folder=tmp_path / "records") == []
+    assert violated_rules(make_policy(tmp_path)) == []
 
 
 def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
-    work = policy_fields(tmp_path)["work"] | {"max_steps_per_round": 9}
+    work = policy_fields()["work"] | {"max_steps_per_round": 9}
     for changes, rule in [
         ({"tasks": [OTHER_DIGEST]}, Rule.TASKS),
         ({"base_models": [OTHER_DIGEST]}, Rule.BASE_MODELS),
         ({"precisions": ["float16", "nf4"]}, Rule.PRECISIONS),
         ({"trainers": ["trl"]}, Rule.TRAINERS),
-        ({"datasets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATASETS),
+        ({"grant": {"uses": ["statistics"]}}, Rule.DATASETS),
+        ({"grant": {"expires_unix_s": int(MONDAY_NOON)}}, Rule.EXPIRED),
+        ({"grant": {"dataset": "undeclared"}}, Rule.PRIVACY),
         ({"work": work}, Rule.STEPS_PER_ROUND),
         ({"hours": night()}, Rule.HOURS),
     ]:
-        assert violated_rules(make_policy(tmp_path, **changes), data_folder=tmp_path / "records") == [rule]
+        assert violated_rules(make_policy(tmp_path, **changes)) == [rule]
 
 
 def test_listed_values_are_permitted(tmp_path: Path) -> None:
@@ -259,16 +263,9 @@ def test_an_evaluation_needs_no_trainer(tmp_path: Path) -> None:
 
 
 def test_a_use_that_is_not_listed_is_refused(tmp_path: Path) -> None:
-    policy = make_policy(tmp_path, datasets=[{"folder": str(tmp_path), "uses": ["train"]}])
+    policy = make_policy(tmp_path, grant={"uses": ["train"]})
     assert violated_rules(policy) == []
     assert violated_rules(policy, use="evaluate") == [Rule.DATASETS]
-
-
-def test_symlink_to_an_unlisted_folder_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "secret").mkdir()
-    (tmp_path / "link").symlink_to(tmp_path / "secret")
-    policy = make_policy(tmp_path)
-    assert violated_rules(policy, data_folder=tmp_path / "link") == [Rule.DATASETS]
 
 
 # Hours

@@ -1,0 +1,130 @@
+"""Records reach only the tasks, and lose only the protection, that the hospital chose for them."""
+
+import copy
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.collegium.machine import test_backup
+from tests.support.kind_data import Rows, make_table, write_rows
+from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.replies import decode_refusal_rule, decode_success
+from tests.support.task_specs import changed
+from tier_local.data.records import hash_record_files
+from tier_local.privacy.accounting import Usage, compose_tasks
+from tier_local.rules import Rule
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+PILOT_ROWS, PATIENT_ROWS = make_table(100, 1), make_table(100, 2)
+
+
+@pytest.fixture(scope="module")
+def private(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    return DraftedTask(tmp_path_factory.mktemp("task"), "tabular-classification", PILOT_ROWS, ["--epsilon=8"])
+
+
+@pytest.fixture(scope="module")
+def pilot(private: DraftedTask) -> DraftedTask:
+    return vary(private, "pilot", privacy=None)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path / "site")
+
+
+def vary(task: DraftedTask, name: str, **sections: Any) -> DraftedTask:
+    variant = copy.copy(task)
+    variant.spec, variant.file = changed(task.spec, name=name, **sections), task.folder / f"{name}.json"
+    variant.file.write_bytes(variant.spec.canonical_bytes())
+    return variant
+
+
+def register(site: Site, rows: Rows, *options: object, exit_code: int = 0) -> str | None:
+    """Register rows, and return the error's code."""
+    file = write_rows(site.home / "upload.jsonl", rows)
+    command = ["hospital", "dataset", file, "--register", *options, "--config", site.home]
+    return test_backup.run(*command, exit_code=exit_code).get("error", {}).get("code")
+
+
+def refusal(site: Site, task: DraftedTask) -> Rule | None:
+    meta = site.request(task, "statistics")
+    if (rule := decode_refusal_rule(meta)) is None:
+        decode_success(meta)
+    return rule
+
+
+@pytest.mark.parametrize("has_pilot_records", [True, False])
+def test_an_old_task_does_not_get_the_records_of_a_new_one(
+    site: Site, pilot: DraftedTask, private: DraftedTask, has_pilot_records: bool
+) -> None:
+    site.run("waive", "stays", "--yes")
+    site.approve(pilot.spec, "stays")
+    if has_pilot_records:
+        register(site, PILOT_ROWS, "--dataset", "stays")
+        assert refusal(site, pilot) is None
+    approval = site.run("approve", "--spec", private.file, "--dataset", "stays", "--use=statistics", "--yes")
+    assert [each["code"] for each in approval["warnings"]] == ["waived_dataset"]
+
+    before = site.hospital.read_policy(), hash_record_files(site.home / "records/stays")
+    assert register(site, PATIENT_ROWS, "--spec", private.file, exit_code=3) == "dataset_in_use"
+    assert (site.hospital.read_policy(), hash_record_files(site.home / "records/stays")) == before
+    register(site, PATIENT_ROWS, "--spec", private.file, "--revoke-others")
+    assert [refusal(site, each) for each in (pilot, private)] == [Rule.TASKS, None]
+    site.run("approve", "--spec", pilot.file, "--dataset", "stays", "--yes", exit_code=3)
+
+
+def test_a_waiver_covers_the_same_export_again_but_no_other(site: Site, pilot: DraftedTask) -> None:
+    site.join(pilot, "stays", PILOT_ROWS)
+    # As after a restore.
+    for file in (site.home / "records/stays").iterdir():
+        file.unlink()
+    assert register(site, PATIENT_ROWS, "--dataset", "stays", exit_code=3) == "dataset_in_use"
+    register(site, PILOT_ROWS, "--dataset", "stays")
+    assert refusal(site, pilot) is None
+    register(site, PATIENT_ROWS, "--dataset", "stays", "--revoke-others")
+    assert refusal(site, pilot) is Rule.PRIVACY
+
+
+def test_a_deleted_data_set_leaves_nothing_to_its_successor(site: Site, pilot: DraftedTask) -> None:
+    site.join(pilot, "stays")
+    site.run("datasets", "--delete", "stays")
+    policy = site.hospital.read_policy()
+    assert (policy.grants, policy.datasets) == ({}, {})
+
+
+def test_an_interrupted_registration_has_already_revoked(
+    site: Site, pilot: DraftedTask, private: DraftedTask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError
+
+    site.join(pilot, "stays")
+    monkeypatch.setattr("tier_local.tasks.check.write_lines", fail)
+    register(site, PATIENT_ROWS, "--spec", private.file, "--dataset", "stays", "--revoke-others", exit_code=2)
+    assert refusal(site, pilot) is Rule.TASKS
+
+
+def test_neither_a_default_nor_the_server_chooses_the_data_set(site: Site, private: DraftedTask) -> None:
+    assert register(site, PATIENT_ROWS, "--spec", private.file, exit_code=2) == "no_dataset"
+    site.approve(private.spec, "stays")
+    assert register(site, PATIENT_ROWS, exit_code=2) == "no_dataset"
+    assert register(site, PATIENT_ROWS, "--spec", private.file, "--dataset=x", exit_code=3) == "other_dataset"
+    assert not site.hospital.list_datasets()
+
+
+def test_privacy_per_record_needs_one_row_per_person(site: Site, private: DraftedTask) -> None:
+    task = vary(private, "per-record", privacy=private.spec.privacy.model_dump() | {"unit": "record"})
+    site.approve(task.spec, "stays")
+    assert register(site, PATIENT_ROWS, "--spec", task.file, exit_code=3) == "privacy_required"
+    declared = "--spec", task.file, "--one-row-per-person"
+    assert register(site, [*PATIENT_ROWS, PATIENT_ROWS[0]], *declared, exit_code=3) == "repeated_patients"
+    register(site, PATIENT_ROWS, *declared)
+    assert refusal(site, task) is None
+
+
+def test_the_default_total_covers_three_drafted_tasks(site: Site, private: DraftedTask) -> None:
+    limits, task = site.hospital.read_policy().privacy, private.spec.privacy
+    totals = [compose_tasks([(task, Usage.from_limits(task))] * count, limits.delta) for count in (3, 4)]
+    assert totals[0] <= limits.max_total_epsilon < totals[1], totals

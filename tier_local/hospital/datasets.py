@@ -1,0 +1,175 @@
+"""The protection of a hospital's data sets: waivers, and what ends when their records are replaced.
+
+A grant or a waiver is a decision about particular patients, so none passes unnoticed to other records that
+are registered under the same name.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from pydantic import BaseModel
+
+from collegium.machine.errors import ConflictError
+from collegium.system.files import locked_folder
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from tier_local.data.records import hash_record_files
+from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.policy.approval import replace_policy, with_dataset, without_grants
+from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
+from tier_local.site.settings import SiteFile
+
+_DISCLOSURE = (
+    "Without differential privacy, nothing limits what a task reveals about a single patient:",
+    "- Your network's server chooses the weights that your site trains and scores. A dishonest one can "
+    "recover whole records exactly, and test whether a person is among them, even under secure aggregation.",
+    "- The task's author and other networks shape those weights too. They, the hub and the validators get "
+    "your network's updates, and may recover records from them.",
+    "- Whoever gets the final model may learn who was trained on, or make it repeat text from the records.",
+    "What has been sent cannot be taken back. Waive only if you may share these records with all of them.",
+)
+
+
+class Waiver(BaseModel):
+    """What a waiver of differential privacy for a data set exposes, and whether it is in force.
+
+    To waive, send back `disclosure_digest`. It changes with the records and with the approved tasks.
+    """
+
+    dataset: str
+    is_waived: bool
+    disclosure: list[str]
+    disclosure_digest: str
+
+
+@dataclass(frozen=True)
+class DatasetProtection:
+    """The entries of a hospital's policy about one data set, which need not have records yet."""
+
+    _site: SiteFile
+    name: str
+
+    @property
+    def folder(self) -> Path:
+        """The folder of its records."""
+        return self._site.with_dataset(self.name).data_folder
+
+    def list_tasks(self, policy: Policy) -> list[str]:
+        """Return the digests of the tasks that have a grant for it."""
+        return [digest for digest, grant in policy.grants.items() if grant.dataset == self.name]
+
+    def require_fit(self, policy: Policy, spec: TaskSpec) -> None:
+        """Raise `ConflictError` if a task needs a waiver that the data set does not have."""
+        dataset = policy.get_dataset(self.name)
+        if hash_record_files(self.folder) is None:
+            # That can only be declared with the records, whose registration checks it.
+            dataset = dataset.model_copy(update={"one_row_per_person": True})
+        self._require_fit(policy, dataset, spec)
+
+    def describe_waiver(self) -> Waiver:
+        """Return what the hospital must read before it waives differential privacy."""
+        return self._describe_waiver(read_policy(self._site.policy_file), hash_record_files(self.folder))
+
+    def waive(self, disclosure_digest: str) -> None:
+        """Let approved tasks use the current records without differential privacy.
+
+        Raises:
+            ConflictError: The digest is not that of `describe_waiver`'s current result.
+        """
+        with self._lock_policy() as policy:
+            records_digest = hash_record_files(self.folder)
+            if disclosure_digest != self._describe_waiver(policy, records_digest).disclosure_digest:
+                message = f"that is not the current disclosure for {self.name}; read it again"
+                raise ConflictError(message, "wrong_disclosure")
+            changes = {"privacy_waived": True, "records_digest": records_digest}
+            self._save(policy, policy.get_dataset(self.name).model_copy(update=changes))
+
+    def revoke_waiver(self) -> None:
+        """Require differential privacy again. Work without it stops, even within a round."""
+        with self._lock_policy() as policy:
+            if not (dataset := policy.get_dataset(self.name)).privacy_waived:
+                message = f"{self.name} has no waiver; `collegium hospital policy check` lists the waivers"
+                raise ConflictError(message, "not_waived")
+            self._save(policy, dataset.model_copy(update={"privacy_waived": False}))
+
+    def clear(self) -> None:
+        """End its grants and its waiver, so that a later data set of this name inherits nothing."""
+        with self._lock_policy() as policy:
+            self._save(policy, Dataset(), self.list_tasks(policy))
+
+    @contextmanager
+    def registering(
+        self, spec: TaskSpec, records_digest: str, *, one_row_per_person: bool, revoke_others: bool
+    ) -> Iterator[list[str]]:
+        """Guard a block that writes the records for a task, and yield a description of what that revokes.
+
+        Other records than the registered ones end the other tasks' grants and the waiver. Only a waiver that
+        was given in advance stays, for the first records of a task that needs it.
+
+        Args:
+            spec: The task for which the hospital registers them. It keeps its grant.
+            records_digest: What `hash_record_files` will return.
+            one_row_per_person: The hospital's declaration about them.
+            revoke_others: Whether the hospital has agreed that those grants and the waiver end.
+
+        Raises:
+            ConflictError: It has not, or the task needs a declaration that is missing.
+        """
+        with self._lock_policy() as policy:
+            old = policy.get_dataset(self.name)
+            new = Dataset(one_row_per_person=one_row_per_person, records_digest=records_digest)
+            # The policy also knows the records that a restored site no longer has.
+            old_digest = old.records_digest or hash_record_files(self.folder)
+            is_same = old_digest == records_digest
+            is_awaited = old_digest is None and find_privacy_gap(policy.privacy, new, spec) is not None
+            new = new.model_copy(update={"privacy_waived": old.privacy_waived and (is_same or is_awaited)})
+            others = [] if is_same else [each for each in self.list_tasks(policy) if each != spec.digest]
+            revoked = [f"the approval of the task {each}" for each in others]
+            if old.privacy_waived and not new.privacy_waived:
+                revoked.append("the waiver of differential privacy")
+            if revoked and not revoke_others:
+                raise ConflictError(
+                    f"these are new records for {self.name}, not covered by {' or '.join(revoked)}. Approve "
+                    "the task for another data set, or pass --revoke-others to end what does not cover them",
+                    "dataset_in_use",
+                )
+            if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
+                self._require_fit(policy, new, spec)
+            if not is_same:
+                # A kill may leave old and new records mixed, so nothing is declared about them yet.
+                policy = self._save(policy, new.model_copy(update={"one_row_per_person": False}), others)
+            yield revoked
+            self._save(policy, new)
+
+    def _describe_waiver(self, policy: Policy, records_digest: str | None) -> Waiver:
+        records = "the records that it has now" if records_digest else "the first records that you register"
+        lines = [
+            *_DISCLOSURE,
+            f"A waiver for the data set {self.name} covers {records}, and no later ones.",
+            "It applies to every task that you approve for this data set. "
+            f"Approved now: {', '.join(self.list_tasks(policy)) or 'none'}.",
+        ]
+        return Waiver(
+            dataset=self.name,
+            is_waived=policy.get_dataset(self.name).privacy_waived,
+            disclosure=lines,
+            disclosure_digest=sha256_digest("\n".join([*lines, records_digest or ""]).encode()),
+        )
+
+    def _require_fit(self, policy: Policy, dataset: Dataset, spec: TaskSpec) -> None:
+        if refusal := find_privacy_refusal(policy.privacy, self.name, dataset, spec):
+            raise ConflictError(refusal.detail, "privacy_required")
+
+    @contextmanager
+    def _lock_policy(self) -> Iterator[Policy]:
+        with locked_folder(self._site.policy_file.parent):
+            yield read_policy(self._site.policy_file)
+
+    def _save(self, policy: Policy, dataset: Dataset, revoked: Sequence[str] = ()) -> Policy:
+        policy = with_dataset(without_grants(policy, revoked), self.name, dataset)
+        replace_policy(self._site.policy_file, policy)
+        for digest in revoked:
+            delete_checkpoints(self._site.state_folder, digest)
+        return policy
