@@ -54,10 +54,12 @@ class LocalTierBackend:
         with _translate_errors():
             return build_network_policy(Network.read(self._settings_file))
 
-    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool) -> list[Check]:
+    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool, rounds: int = 1) -> list[Check]:
         """Check the NVFlare server and the sites' connections and, with ``spec``, do a dry run of a task."""
         with _translate_errors():
-            return network_checks(Network.read(self._settings_file), spec, folder, must_run=must_run)
+            return network_checks(
+                Network.read(self._settings_file), spec, folder, must_run=must_run, rounds=rounds
+            )
 
     def status(self) -> NetworkStatus:
         """Ask the network's NVFlare server which sites are connected."""

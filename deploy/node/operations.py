@@ -230,7 +230,7 @@ class Node:
         member = self._open_member()
         review = member.review_task(task, None)
         progress("checking whether the hospitals can run the task")
-        if not all_pass(checks := run_node_checks(self.config, review.spec)):
+        if not all_pass(checks := run_node_checks(self.config, review.spec, rounds=review.terms.rounds)):
             failures = format_checks(check for check in checks if check.state == "failed")
             raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
         policy = build_inner_process(self.config).network_policy()

@@ -143,6 +143,10 @@ def wait_until_ready(node: Machine) -> None:
     node.run("curl -sS --fail-with-body --retry 100 --retry-delay 3 --retry-all-errors 127.0.0.1:8111/readyz")
 
 
+def waive_at_hospital(deployed: Consortium, network: str) -> None:
+    deployed.machines[f"{network}-site"].follow(NETWORK_PAGE["hospital waives"], typed="yes\n")
+
+
 def approve_at_hospital(deployed: Consortium, network: str) -> None:
     hospital = deployed.machines[f"{network}-site"]
     deployed.machines["author"].copy("/root/task/task.json", hospital, "/root/task.json")
@@ -201,13 +205,14 @@ def test_new_hospital_passes_the_doctor_through_its_services_proxy(deployed: Con
     }.items()
 
 
-def test_first_model_takes_at_most_40_commands(deployed: Consortium) -> None:
+def test_first_model_takes_at_most_40_commands_and_the_waivers(deployed: Consortium) -> None:
     author, node = deployed.machines["author"], deployed.machines[PROXIED]
     author.copy_packages(hospital := deployed.machines[f"{DIRECT}-site"])
     provide_model(author)
     hospital.copy("/root/notes.csv", author)
     deployed.send_profile("admin", author, "/root")
     deployed.sign(find_action(author.follow(NETWORK_PAGE["task"], MODEL=MODEL)))
+    at_both(partial(waive_at_hospital, deployed))
     at_both(partial(approve_at_hospital, deployed))
     at_both(lambda network: deployed.machines[f"{network}-site"].follow(NETWORK_PAGE["records"]))
     rounds = run_task(deployed, 1)
@@ -216,7 +221,7 @@ def test_first_model_takes_at_most_40_commands(deployed: Consortium) -> None:
         each["aggregate_digest"] for each in rounds
     }
     assert not list(node.file("/opt/collegium/lib").glob("*/site-packages/torch"))
-    assert deployed.page.commands_run + NETWORK_PAGE.commands_run <= 40
+    assert deployed.page.commands_run + NETWORK_PAGE.commands_run <= 40 + len(NETWORKS)
 
 
 def test_hub_knows_every_version(deployed: Consortium) -> None:

@@ -155,6 +155,7 @@ def take_part(operators: Operators, hub: LocalHub) -> None:
     assert offer["error"]["code"] == "not_ready"
     (pending,) = operators.step("pending")["items"]
     assert operators.step("review", DIGEST=pending["digest"])["status"] == "pending"
+    assert operators.step("waive", DISCLOSURE=operators.step("disclosure")["disclosure_digest"])["is_waived"]
     operators.job("hospital approves")
     write_notes(operators.folder)
     assert operators.job("records")["rejected"] == []
@@ -181,7 +182,7 @@ def take_part(operators: Operators, hub: LocalHub) -> None:
 def do_routine_tasks(operators: Operators) -> None:
     assert operators.step("pause")["problems"] == ["paused"]
     assert operators.step("policy")["min_records"] == 50
-    record = (operators.folder / "hospital/records/train.jsonl").read_text().splitlines()[0]
+    record = (operators.folder / "hospital/records/notes/train.jsonl").read_text().splitlines()[0]
     (operators.folder / "record.jsonl").write_text(record)
     (notice,) = operators.step("withdraw")["notices"]
     assert operators.step("report withdrawal", NOTICE=json.dumps(notice))["published_rounds"] == [1]

@@ -58,7 +58,9 @@ def run_service_checks(config: NodeConfig, task: int | None) -> list[Check]:
     return run_node_checks(config, None if task is None else fetch_spec(config, task))
 
 
-def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
+def run_node_checks(
+    config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True, rounds: int = 1
+) -> list[Check]:
     """Run health checks of the node's machine, keys, chain, hub and hospitals, and return their results.
 
     Problems are returned as failed checks, not raised. An admitted node signs in to the hub as part of the
@@ -69,6 +71,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
         spec: A task that everything must be ready for. If None, a node that is not running or not admitted is
             only a note.
         with_hub: Whether to check the hub.
+        rounds: The task's rounds, which the hospitals must have approved.
     """
     not_ready = note if spec is None else failed
     adapter_bytes = 0 if spec is None else _MAX_ADAPTERS_PER_ROUND * spec.manifest.file_bytes
@@ -109,7 +112,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             checks.append(failed("hub", f"{config.hub_url}: {error}"))
     must_run = spec is not None or (running is not None and running.state != "failed")
-    return [*checks, *run_inner_checks(config, spec, must_run=must_run)]
+    return [*checks, *run_inner_checks(config, spec, must_run=must_run, rounds=rounds)]
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:

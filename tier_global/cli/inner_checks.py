@@ -26,12 +26,15 @@ _TIMEOUT_S = 3600
 """Longer than the timeout that the process applies to the checks themselves."""
 
 
-def run_inner_checks(config: NodeConfig, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
+def run_inner_checks(
+    config: NodeConfig, spec: TaskSpec | None, *, must_run: bool, rounds: int
+) -> list[Check]:
     """Run `InnerProcess.checks` in a sandboxed process. A failure to do so is returned as a failed check."""
+    numbers = os.getpid(), int(must_run), rounds
     with tempfile.TemporaryDirectory() as scratch:
         try:
             output = subprocess.check_output(
-                [sys.executable, "-P", "-m", __name__, config.file, str(os.getpid()), str(int(must_run))],
+                [sys.executable, "-P", "-m", __name__, config.file, *map(str, numbers)],
                 input=spec.canonical_bytes() if spec else b"",
                 env=os.environ | {"TMPDIR": scratch},
                 timeout=_TIMEOUT_S,
@@ -41,7 +44,7 @@ def run_inner_checks(config: NodeConfig, spec: TaskSpec | None, *, must_run: boo
             return [failed("hospitals", f"the process that checks them failed ({type(error).__name__})")]
 
 
-def _check(settings_file: Path, spec: bytes, must_run: bool) -> list[Check]:
+def _check(settings_file: Path, spec: bytes, must_run: bool, rounds: int) -> list[Check]:
     try:
         config = NodeConfig.load(settings_file)
         inner = build_inner_process(config)
@@ -49,10 +52,11 @@ def _check(settings_file: Path, spec: bytes, must_run: bool) -> list[Check]:
         enter_sandbox(build_node_sandbox(config, Path(tempfile.gettempdir())))
     except (SetupError, SandboxError) as error:
         return [failed("hospitals", str(error))]
-    return inner.checks(TaskSpec.parse(spec) if spec else None, must_run=must_run)
+    return inner.checks(TaskSpec.parse(spec) if spec else None, must_run=must_run, rounds=rounds)
 
 
 if __name__ == "__main__":
-    _, file, parent, flag = sys.argv
+    _, file, parent, flag, rounds = sys.argv
     die_with_parent(int(parent))
-    sys.stdout.buffer.write(_CHECKS.dump_json(_check(Path(file), sys.stdin.buffer.read(), flag == "1")))
+    checks = _check(Path(file), sys.stdin.buffer.read(), flag == "1", int(rounds))
+    sys.stdout.buffer.write(_CHECKS.dump_json(checks))

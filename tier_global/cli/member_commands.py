@@ -111,7 +111,7 @@ def approve(
         from tier_global.cli.doctor import run_node_checks
 
         typer.echo("checking whether the hospitals can run the task …", err=True)
-        checks = run_node_checks(member.config, review.spec, with_hub=with_hub)
+        checks = run_node_checks(member.config, review.spec, with_hub=with_hub, rounds=review.terms.rounds)
         typer.echo(format_checks(checks), err=True)
         if not all_pass(checks):
             raise ConflictError("nothing was signed; fix the FAILED checks, or pass --no-doctor", "not_ready")

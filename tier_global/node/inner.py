@@ -84,13 +84,14 @@ class InnerBackend(Protocol):
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of each hospital's policy, which the node signs when it approves a task."""
 
-    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool) -> list[Check]:
+    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool, rounds: int = 1) -> list[Check]:
         """Check the network's server and hospitals for ``collegium node doctor``.
 
         Args:
             spec: A task that the hospitals must be ready for, or None.
             folder: An empty folder for temporary files.
             must_run: Whether an unreachable server counts as a failure.
+            rounds: The task's rounds, which the hospitals must have approved.
         """
 
     def status(self) -> NetworkStatus:
@@ -144,17 +145,18 @@ class InnerProcess:
         except (InnerJobError, OSError) as error:
             raise SetupError(f"the inner tier returned no network policy: {_describe(error)}") from error
 
-    def checks(self, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
+    def checks(self, spec: TaskSpec | None, *, must_run: bool, rounds: int = 1) -> list[Check]:
         """Check the network's server and hospitals. A failure to do so is returned as a failed check.
 
         Args:
             spec: A task to check against the hospitals' policies, or None.
             must_run: Require the federation to be running.
+            rounds: The task's rounds, which the hospitals must have approved.
         """
         try:
             with tempfile.TemporaryDirectory() as folder:
                 return self._call(
-                    lambda: self._backend.checks(spec, Path(folder), must_run=must_run),
+                    lambda: self._backend.checks(spec, Path(folder), must_run=must_run, rounds=rounds),
                     TypeAdapter(list[Check]),
                     _CHECK_TIMEOUT_S,
                 )

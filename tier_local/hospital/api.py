@@ -43,6 +43,7 @@ from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, StrictInteger
 from contracts.digests import Digest
 from contracts.job import JobKind
+from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.data.records import InvalidRecordError, parse_record
@@ -66,10 +67,10 @@ from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.provisioning import hospital as provisioning
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.site.policy.approval import build_grant, count_planned_rounds
+from tier_local.site.policy.approval import MAX_DAYS, build_grant, count_planned_rounds
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport
-from tier_local.site.policy.schema import MAX_POLICY_BYTES, ROOT_DATASET, DatasetName, Grant, Policy
+from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Grant, Policy
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
@@ -104,8 +105,12 @@ def _plan_grant(
     spec: OfferDep,
     dataset: Annotated[DatasetName | None, Query(description="The data set that the task gets.")] = None,
     use: Annotated[list[JobKind] | None, Query(description="Default: train and evaluate.")] = None,
-    rounds: Annotated[int | None, Query(description="Default: as in the spec, or else 5.")] = None,
-    days: Annotated[int | None, Query(description="Days until the approval expires. Default: 90.")] = None,
+    rounds: Annotated[
+        int | None, Query(ge=1, le=MAX_ROUNDS, description="Default: as in the spec, or else 5.")
+    ] = None,
+    days: Annotated[
+        int | None, Query(ge=1, le=MAX_DAYS, description="Days until the approval expires. Default: 90.")
+    ] = None,
 ) -> Grant | None:
     if dataset is not None:
         return build_grant(dataset, count_planned_rounds(spec) if rounds is None else rounds, use, days)
@@ -128,7 +133,7 @@ class WaiverRequest(BaseModel):
 class WithdrawalRequest(BaseModel):
     """Patients by their identifier, or records by their content or line in `train.jsonl` or `heldout.jsonl`.
 
-    Those line numbers refer to `dataset`, and differ from the ones in an uploaded file.
+    Those numbers refer to `dataset`, by default the only one, and differ from the ones in an uploaded file.
     """
 
     model_config = ConfigDict(
@@ -140,7 +145,7 @@ class WithdrawalRequest(BaseModel):
     records: list[dict[str, Any]] = []
     lines: LineNumbers = []
     heldout_lines: LineNumbers = []
-    dataset: DatasetName = ROOT_DATASET
+    dataset: DatasetName | None = None
     dry_run: StrictBool = False
 
 

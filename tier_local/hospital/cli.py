@@ -510,7 +510,9 @@ def withdraw(
     heldout_line: Annotated[
         list[int] | None, typer.Option(min=1, help="Line number in heldout.jsonl. Repeatable.")
     ] = None,
-    dataset: Annotated[str, typer.Option(help="The data set to which line numbers refer.")] = "default",
+    dataset: Annotated[
+        str | None, typer.Option(help="The data set to which line numbers refer, if there are several.")
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
     config: ConfigOption = None,
 ) -> CommandResult:

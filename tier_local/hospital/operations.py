@@ -583,7 +583,7 @@ class Hospital:
         patients: Sequence[str] = (),
         *,
         dry_run: bool,
-        dataset: str = ROOT_DATASET,
+        dataset: str | None = None,
     ) -> Withdrawal:
         """Exclude records from all future training and voting, and find the rounds that used them.
 
@@ -593,7 +593,8 @@ class Hospital:
             heldout_lines: Likewise for `heldout.jsonl`.
             patients: Identifiers of patients whose past, present and future records are withdrawn.
             dry_run: Only find the rounds.
-            dataset: The data set to which the line numbers refer. A withdrawal applies to all.
+            dataset: The data set to which the line numbers refer, if there are several. A withdrawal applies
+                to all.
         """
         selected = [*records, *self._read_lines(dataset, TRAINING_FILE, lines)]
         selected += self._read_lines(dataset, HELDOUT_FILE, heldout_lines)
@@ -742,9 +743,15 @@ class Hospital:
     def _open(self, folder: Path) -> InventoryPermit:
         return SitePolicy(self.settings.site_file()).admit(Inventory(folder))
 
-    def _read_lines(self, dataset: str, name: str, numbers: Sequence[int]) -> list[Record]:
+    def _read_lines(self, dataset: str | None, name: str, numbers: Sequence[int]) -> list[Record]:
         if not numbers:
             return []
+        if dataset is None:
+            if len(names := list(self.settings.find_datasets())) != 1:
+                raise bad_input(
+                    f"the site has {len(names)} data sets, so name one with --dataset", "no_dataset"
+                )
+            (dataset,) = names
         by_line = self._open(folder := self._find_dataset(dataset)).read_lines(name)
         if missing := set(numbers) - by_line.keys():
             raise bad_input(f"{folder / name} has no record in line {min(missing)}")

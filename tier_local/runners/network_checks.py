@@ -24,7 +24,7 @@ _SIMULATED_CONSENT = "; it is simulated, so it approves every task, and waives d
 
 
 def network_checks(
-    network: Network, spec: TaskSpec | None, out_folder: Path, *, must_run: bool
+    network: Network, spec: TaskSpec | None, out_folder: Path, *, must_run: bool, rounds: int = 1
 ) -> list[Check]:
     """Check the network's certificates, server and site connections, and return the results.
 
@@ -36,6 +36,7 @@ def network_checks(
         spec: A task that the sites check in a dry run, or None to skip this.
         out_folder: Receives the dry run's progress file.
         must_run: Whether an unreachable server counts as a failure.
+        rounds: The task's rounds. The dry run is for the last, which the hospitals must have approved.
     """
     found: list[Check] = []
     connected = names = [site.name for site in network.sites]
@@ -58,7 +59,7 @@ def network_checks(
                 if name not in names
             ]
         if spec is not None and all_pass(found):
-            found += _check_dry_run(network, connected, spec, out_folder)
+            found += _check_dry_run(network, connected, spec, rounds, out_folder)
     except InnerRoundError as error:
         found.append(failed("hospitals", str(error)))
     return found
@@ -77,7 +78,7 @@ def _check_connected(network: Network, connected: Sequence[str], *, is_needed: b
 
 
 def _check_dry_run(
-    network: Network, connected: Sequence[str], spec: TaskSpec, out_folder: Path
+    network: Network, connected: Sequence[str], spec: TaskSpec, rounds: int, out_folder: Path
 ) -> Iterator[Check]:
     sites = tuple(site for site in network.sites if site.name in connected)
     overrides: dict[str, object] = {"sites": sites, "min_sites": None, "reply_timeout_seconds": None}
@@ -89,6 +90,7 @@ def _check_dry_run(
         spec=spec,
         parent_digest=spec.initial_adapter_digest,
         deadline_unix_s=time.time() + DRY_RUN_TIMEOUT_S,
+        round_number=rounds,
         is_dry_run=True,
     )
     failures = run_job(network.model_copy(update=overrides), job, {}, out_folder).outcome.dry_run_failures

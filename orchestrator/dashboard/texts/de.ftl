@@ -912,7 +912,7 @@ approved-so-far = Bisher { $n ->
     } zugestimmt.
 decision = Entscheidung
 how-to-revoke = Um Ihre Zustimmung zu widerrufen, führen Sie diesen Befehl auf dem Server Ihres Verbunds aus:
-how-to-approve = Um zuzustimmen, führen Sie diesen Befehl auf dem Server Ihres Verbunds aus. Er fragt Ihre Kliniken ab, zeigt die Bedingungen und signiert mit dem Schlüssel Ihres Verbunds, der den Server nie verlässt. Jede Klinik muss der Aufgabe außerdem mit <code>collegium hospital approve</code> zustimmen. Diese Seite aktualisiert sich automatisch.
+how-to-approve = Um zuzustimmen, führen Sie diesen Befehl auf dem Server Ihres Verbunds aus. Er fragt Ihre Kliniken ab, zeigt die Bedingungen und signiert mit dem Schlüssel Ihres Verbunds, der den Server nie verlässt. Jede Klinik muss der Aufgabe außerdem mit <code>collegium hospital approve --dataset NAME</code> zustimmen. Eine Aufgabe ohne Differential Privacy braucht vorher <code>collegium hospital waive NAME</code>. Diese Seite aktualisiert sich automatisch.
 decline-reason = Grund der Ablehnung
 decline-hint = Sichtbar für Administratoren und Auditoren des Konsortiums, nicht für andere Verbünde.
 decline = Ablehnen

@@ -915,7 +915,7 @@ approved-so-far = { $n ->
     } approved so far.
 decision = Decision
 how-to-revoke = To revoke your approval, run this command on your network's server:
-how-to-approve = To approve, run this command on your network's server. It checks with your hospitals, shows the terms and signs with your network's key, which never leaves the server. Each hospital must also approve the task with <code>collegium hospital approve</code>. This page updates automatically.
+how-to-approve = To approve, run this command on your network's server. It checks with your hospitals, shows the terms and signs with your network's key, which never leaves the server. Each hospital must also approve the task with <code>collegium hospital approve --dataset NAME</code>. A task without differential privacy first needs <code>collegium hospital waive NAME</code>. This page updates automatically.
 decline-reason = Reason for declining
 decline-hint = Visible to the consortium's administrators and auditors, but not to other networks.
 decline = Decline

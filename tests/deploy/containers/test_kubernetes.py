@@ -217,6 +217,9 @@ def test_round_runs_on_nodes_and_sites_whose_pods_were_replaced(site: Site, hub:
         (offer,) = hospital.call("pending")["items"]
         hospital.copy_into(model, "/data/hospital/import")
         write_records(hospital.shell.folder / "notes.csv", 80, random.Random(number))
+        assert hospital.call("waive", DISCLOSURE=hospital.call("disclosure")["disclosure_digest"])[
+            "is_waived"
+        ]
         for step in ("hospital approves", "records"):
             assert hospital.call(step, DIGEST=offer["digest"])["error"] is None
         assert node.call("node approves", TERMS=terms)["error"] is None

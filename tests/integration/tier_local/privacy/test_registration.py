@@ -6,14 +6,18 @@ from typing import Any
 
 import pytest
 
+from collegium.system.checks import all_pass
 from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_refusal_rule, decode_success
+from tests.support.simulated_network import SimulatedNetwork
 from tests.support.task_specs import changed
 from tier_local.data.records import hash_record_files
+from tier_local.network import Network
 from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.rules import Rule
+from tier_local.runners.network_checks import network_checks
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PILOT_ROWS, PATIENT_ROWS = make_table(100, 1), make_table(100, 2)
@@ -122,6 +126,16 @@ def test_privacy_per_record_needs_one_row_per_person(site: Site, private: Drafte
     assert register(site, [*PATIENT_ROWS, PATIENT_ROWS[0]], *declared, exit_code=3) == "repeated_patients"
     register(site, PATIENT_ROWS, *declared)
     assert refusal(site, task) is None
+
+
+def test_a_network_learns_before_it_signs_that_too_few_rounds_were_granted(tmp_path: Path) -> None:
+    network = SimulatedNetwork(tmp_path, [[{"age": age, "label": "no"} for age in range(20)]])
+    network.permit(grant={"rounds": 3})
+    for rounds, is_ready in ((3, True), (4, False)):
+        checks = network_checks(
+            Network.read(network.file), network.spec, tmp_path, must_run=True, rounds=rounds
+        )
+        assert all_pass(checks) is is_ready
 
 
 def test_the_default_total_covers_three_drafted_tasks(site: Site, private: DraftedTask) -> None:
