@@ -193,13 +193,12 @@ def policy_folder(world: LocalWorld, site: str) -> Path:
 
 
 def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
-    """Write a permissive policy that approves the world's task, overridden by ``changes``."""
+    """Write a permissive policy that approves the world's task, if any, overridden by ``changes``."""
     folder = policy_folder(world, site)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     file = folder / "policy.json"
-    file.write_text(
-        json.dumps(policy_fields(**{"tasks": [ANY_TASK, world.spec.digest], "site": site} | changes))
-    )
+    tasks = [ANY_TASK, world.spec.digest] if world.spec_file.exists() else [ANY_TASK]
+    file.write_text(json.dumps(policy_fields(**{"tasks": tasks, "site": site} | changes)))
     file.chmod(0o600)
     return file
 
