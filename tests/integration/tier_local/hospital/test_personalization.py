@@ -152,10 +152,12 @@ def test_no_request_reaches_the_models(site: Site, task: DraftedTask) -> None:
     digest = personalize(site, task).adapter_digests["personalized"]
     assert (site.home / "state" / LOG_FILE).read_bytes() == log
     assert ask() == replies
-    (model,) = (each for each in site.home.rglob("*") if each.is_file() and file_digest(each) == digest)
+    # Fine-tuning may keep one of the other two models, whose file is then a copy.
+    copies = [each for each in site.home.rglob("*") if each.is_file() and file_digest(each) == digest]
+    assert copies
     # Even a request that took over the site's process could not read it.
     sandbox = build_site_profile(site.hospital.settings.site_file())
-    for file, exit_code in ((site.home / "records" / RECORD_FILES[0], 0), (model, 1)):
+    for file, exit_code in ((site.home / "records" / RECORD_FILES[0], 0), *((each, 1) for each in copies)):
         done = subprocess.run(sandbox.command(["cat", str(file)]), capture_output=True, check=False)
         assert done.returncode == exit_code
 
