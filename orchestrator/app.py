@@ -10,6 +10,7 @@ from fastapi import APIRouter, FastAPI, Response
 from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
 
+from collegium.access.refusals import RefusalLog
 from collegium.web import openapi, problems
 from collegium.web.header_limits import HeaderLimitMiddleware
 from collegium.web.headers import HeadersMiddleware
@@ -21,7 +22,6 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.audit import routes as audit
 from orchestrator.audit.middleware import AuditMiddleware
-from orchestrator.audit.refusals import RefusalLog
 from orchestrator.chain.outbox import routes as intents
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.common.clock import Clock, SystemClock

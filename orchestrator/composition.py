@@ -2,13 +2,13 @@
 
 from dataclasses import dataclass, field
 
+from collegium.access.refusals import RefusalLog
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.receiving import Space
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import AuditedDatabase
 from orchestrator.chain.outbox.gas_allowance import GasAllowance
@@ -87,7 +87,7 @@ def build_services(
         RequestSlots(),
         # Writes by unauthenticated clients are not audited as changes; refusals have their own rows.
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
-        RefusalLog(unaudited, clock),
+        RefusalLog(unaudited, clock.now_unix_s),
         DraftService(database, artifacts, actions),
         EvidenceService(database, artifacts, deployment),
         EventFeed(database, tokens.filter_valid),

@@ -22,10 +22,10 @@ from pydantic import BaseModel
 
 import collegium
 from collegium.cli.output import bad_input
-from collegium.machine.api.store import API_FOLDER, DATABASE_FILE, ApiStore
+from collegium.machine.api.store import ApiStore
 from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError
-from collegium.system.api_settings import ApiSettings
+from collegium.system.api_settings import API_FOLDER, DATABASE_FILE, ApiSettings
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer
 from collegium.system.settings_file import Machine
 from contracts.api.status import UnixSeconds

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
 from collegium.client.errors import HubRejectedError, HubUnavailableError
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.errors import ProtocolError
 
 
@@ -33,7 +34,7 @@ class TierError(Exception):
 
 @contextmanager
 def translate_errors() -> Iterator[None]:
-    """Re-raise both tiers' errors, and protocol, hub and OS errors, as ``CommandError``."""
+    """Re-raise both tiers' errors, and protocol, hub, database and OS errors, as ``CommandError``."""
     try:
         yield
     except TierError as error:
@@ -44,5 +45,8 @@ def translate_errors() -> Iterator[None]:
         raise CommandError(f"the hub rejected the request: {error}", exit_code=ExitCode.REFUSED) from error
     except HubUnavailableError as error:
         raise CommandError(f"{error}; run this command again once that is fixed") from error
+    except DatabaseUnavailableError as error:
+        message = f"{error}: it is locked or damaged, or the disk is full"
+        raise CommandError(message, code=error.code) from error
     except OSError as error:
         raise bad_input(f"{error.filename}: {error.strerror}") from error

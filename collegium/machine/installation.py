@@ -6,10 +6,9 @@ from collections.abc import Iterator, Mapping
 
 from collegium.cli.output import bad_input
 from collegium.http.proxies import read_proxy_settings
-from collegium.machine.api.store import API_FOLDER, FIRST_TOKEN_FILE
 from collegium.machine.maintenance_cli import InitOptions
 from collegium.machine.units import install_units
-from collegium.system.api_settings import DEFAULT_API_PORTS, ApiSettings
+from collegium.system.api_settings import API_FOLDER, DEFAULT_API_PORTS, FIRST_TOKEN_FILE, ApiSettings
 from collegium.system.privileges import resolve_folder
 from collegium.system.settings_file import CONFIG_VARIABLE, Machine, default_folder
 from collegium.system.setup import enable_unit, require_systemd

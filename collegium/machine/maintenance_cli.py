@@ -125,9 +125,9 @@ def _upgrade(machine: "Machine", steps: _Maintenance, file: Path) -> list[str]:
 def _restore(
     machine: "Machine", steps: _Maintenance, backup: BinaryIO, home: Path, user: str | None
 ) -> list[str]:
-    from collegium.machine.api.store import API_FOLDER, FIRST_TOKEN_FILE
     from collegium.machine.backup_archive import RESTORE_MARKER, extract_backup, verify_backup
     from collegium.machine.commands import make_folder, owner_name, run_as_owner
+    from collegium.system.api_settings import API_FOLDER, FIRST_TOKEN_FILE
 
     manifest, file = verify_backup(backup, machine), home / f"{machine}.toml"
     # The old machine's service user chose the backup's paths and settings, so root must not act on them.

@@ -44,7 +44,7 @@ def build_token_app(machine: "Machine") -> typer.Typer:
             raise bad_input(f"--expires-in {expires_in}: expected whole days, as in 7d", "bad_usage")
         request = validate_input(TokenRequest, {"name": name, "scope": scope, "days": days})
         token = store.create_token(request)
-        store.add_command_event(f"create token {token.id}")
+        store.audit_command(f"create token {token.id}")
         return CommandResult(token.model_dump(), token.secret)
 
     @app.result_command("list")
@@ -53,7 +53,7 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         tokens = _open_store(machine, config).list_tokens()
         lines = [
             f"{each.id}  {each.name}  {each.scope}  "
-            + ("revoked" if each.is_revoked else time.strftime("until %F", time.gmtime(each.expires_unix_s)))
+            + time.strftime("until %F", time.gmtime(each.expires_unix_s))
             for each in tokens
         ]
         return CommandResult({"items": [each.model_dump() for each in tokens]}, "\n".join(lines))
@@ -65,7 +65,7 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         """Revoke a token and all that derive from it."""
         store = _open_store(machine, config)
         store.revoke_token(token_id)
-        store.add_command_event(f"revoke token {token_id}")
+        store.audit_command(f"revoke token {token_id}")
         return CommandResult({"id": token_id}, f"token {token_id} is revoked")
 
     return app
@@ -75,7 +75,7 @@ def audit_command(settings_file: Path, action: str) -> None:
     """Record a completed command in the audit log of a machine's API. Call it as the service's user."""
     from collegium.machine.api.store import ApiStore
 
-    ApiStore(settings_file).add_command_event(action)
+    ApiStore(settings_file).audit_command(action)
 
 
 def _open_store(machine: "Machine", config: Path | None) -> "ApiStore":

@@ -10,6 +10,10 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from collegium.system.settings_file import Machine
 
+API_FOLDER = "api"
+"""The API's folder, next to the machine's settings. No sandbox of a site or of a node can read it."""
+DATABASE_FILE = "api.sqlite"
+FIRST_TOKEN_FILE = "operator.token"
 DEFAULT_API_PORTS: dict[Machine, int] = {"hospital": 8110, "node": 8111}
 
 

@@ -67,7 +67,7 @@ class AuditContext:
 
 
 def build_local_context(operation: str) -> AuditContext:
-    """Build the caller and operation to record in the audit log for a command on the hub's own machine.
+    """Build the caller and operation to record in the audit log for a command on the API's own machine.
 
     The caller is the current Unix user, with the role `host`.
     """

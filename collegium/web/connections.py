@@ -12,7 +12,7 @@ import logging
 import resource
 from asyncio import AbstractEventLoop, BaseProtocol, Task, Transport
 from asyncio.sslproto import SSLProtocol
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from http import HTTPStatus
 from ipaddress import IPv4Network, IPv6Network, ip_address
@@ -75,7 +75,7 @@ class Connections:
         self._owned: dict[str, OrderedDict[Connection, None]] = {}
         """All counted connections, by address or account, oldest first."""
         self._tls = tls
-        self._handshakes: dict[Connection, Transport] = {}
+        self._handshakes: dict[Connection, tuple[str, Transport]] = {}
         self._count = 0
         self._open: set[Connection] = set()
         self._is_watched = False
@@ -99,10 +99,13 @@ class Connections:
         return connection if self._tls is None else _TlsProtocol(connection, self._tls)
 
     def begin_handshake(self, connection: "Connection", transport: Transport) -> None:
-        """Register an unfinished TLS handshake, aborting the oldest one if there are too many."""
+        """Register an unfinished TLS handshake. Of too many, abort the oldest of the busiest address."""
         if len(self._handshakes) >= MAX_HANDSHAKES:
-            self._handshakes.pop(next(iter(self._handshakes))).abort()
-        self._handshakes[connection] = transport
+            counts = Counter(address for address, _ in self._handshakes.values())
+            oldest = max(self._handshakes, key=lambda each: counts[self._handshakes[each][0]])
+            self._handshakes.pop(oldest)[1].abort()
+        peer = transport.get_extra_info("peername")
+        self._handshakes[connection] = normalize_address(peer[0] if peer else "unknown"), transport
 
     def enter(self, connection: "Connection", address: str) -> None:
         """Register a new HTTP connection from an IP address, evicting an older one if a limit is reached."""

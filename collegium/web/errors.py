@@ -84,3 +84,10 @@ class UnavailableError(ApiError):
 
     code = "unavailable"
     status = HTTPStatus.SERVICE_UNAVAILABLE
+
+
+class DatabaseUnavailableError(ApiError):
+    """The database is temporarily unavailable."""
+
+    code = "unavailable"
+    status = HTTPStatus.SERVICE_UNAVAILABLE

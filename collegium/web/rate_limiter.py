@@ -1,10 +1,19 @@
 """In-process rate limiting."""
 
+import math
 import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
 
+from collegium.web.addresses import normalize_address
+from collegium.web.errors import TooManyRequestsError
+
+AUTH_FAILURE_BURST = 60
+"""Failed authentications per address before responses are delayed."""
+AUTH_FAILURE_INTERVAL_S = 0.1
+MAX_AUTH_FAILURE_DELAY_S = 2.0
+"""Caps the delay for an honest client with an expired token that shares an attacker's address."""
 MAX_KEYS = 20_000
 """Clients can invent keys, so the least recently used ones are evicted."""
 
@@ -54,6 +63,26 @@ class RateLimiter:
                     self._due_s.popitem(last=False)
         return wait_s
 
+    def require(self, key: str, cost: int = 1) -> None:
+        """Count a request, or raise `TooManyRequestsError` if it would have to wait."""
+        if (wait_s := self.take(key, cost=cost)) > 0:
+            raise TooManyRequestsError("too many requests; wait before the next one", math.ceil(wait_s))
+
     def __len__(self) -> int:
         """Return the number of tracked keys."""
         return len(self._due_s)
+
+
+class AuthFailureLimiter:
+    """Delays the responses to an address that sends many invalid tokens, which cost work.
+
+    It never locks an address out: 256 random bits cannot be guessed, and honest clients may share it.
+    """
+
+    def __init__(self, interval_s: float = AUTH_FAILURE_INTERVAL_S) -> None:
+        self._failures = RateLimiter(AUTH_FAILURE_BURST, interval_s)
+
+    def delay_s(self, address: str) -> float:
+        """Count a failed authentication from an address, and return how long to delay the response."""
+        wait_s = self._failures.take(normalize_address(address), MAX_AUTH_FAILURE_DELAY_S)
+        return min(MAX_AUTH_FAILURE_DELAY_S, wait_s)

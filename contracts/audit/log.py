@@ -1,4 +1,4 @@
-"""Row format of the hub's hash-chained audit log.
+"""Row format of the hash-chained audit logs of the hub, and of a node's or a hospital's API.
 
 See ``hash_chain`` for how rows are linked. Merkle leaves are hashed twice, so that an inner node cannot be
 passed off as a leaf.
@@ -19,7 +19,8 @@ from contracts.protocol.messages import Address
 from contracts.sanitize import describe_validation_error
 
 ShortText = Annotated[str, StringConstraints(min_length=1, max_length=200)]
-AuditOutcome = Literal["done", "refused"]
+AuditOutcome = Literal["done", "refused", "started"]
+"""Only nodes and hospitals log `started`: their changes are not made in the log's own transaction."""
 
 _MAX_LINE_BYTES = 1 << 16
 

@@ -12,11 +12,11 @@ from typing import BinaryIO
 from sqlalchemy import MetaData, make_url
 
 from collegium.cli.output import CommandError
+from collegium.database.engine import open_engine
 from collegium.system.files import atomic_writer
 from collegium.system.privileges import acting_as
 from deploy.hub.folders import sqlite_file
 from orchestrator.cli.system_users import become, find_service_user
-from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings
 
 _TIMEOUT_S = 6 * 3600.0

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import delete, select
 
+from collegium.access.audit_log import AuditLogRow
 from collegium.chain.client import EndpointPool
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
@@ -18,7 +19,7 @@ from collegium.system.privileges import acting_as
 from collegium.system.settings_file import read_values
 from collegium.verify.anchors import read_anchors
 from collegium.web.audit_context import build_local_context
-from collegium.web.errors import NotFoundError
+from collegium.web.errors import DatabaseUnavailableError, NotFoundError
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
@@ -29,13 +30,13 @@ from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_f
 from deploy.hub.init import lock_hub
 from deploy.hub.ports import is_port_in_use
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditEpoch, AuditLogRow
+from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.cli.server import restore_marker, trust_ca_file
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import DatabaseUnavailableError, DigestMismatchError
+from orchestrator.common.errors import DigestMismatchError
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.database.tables import Lease
 from orchestrator.governance.enrolment.tables import InviteRecord

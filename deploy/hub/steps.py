@@ -9,7 +9,9 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import select
 
+from collegium.access.credentials import remove_expired
 from collegium.cli.output import bad_input
+from collegium.database.engine import open_engine
 from collegium.system.privileges import Account, acting_as
 from collegium.system.setup import ensure_system_user
 from collegium.web.audit_context import audit_as, build_local_context
@@ -27,9 +29,8 @@ from orchestrator.cli.server import audit_local_operation, require_schema
 from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
-from orchestrator.database.engine import open_engine
 from orchestrator.identity.revocation import revoke
-from orchestrator.identity.tables import TokenRecord, remove_expired
+from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import read_revision

@@ -278,7 +278,7 @@ def _read_startup_settings(file: Path) -> object:
 def _revoke_unlisted(file: Path) -> None:
     for name in Node.load(file).revoke_unlisted_hospitals():
         print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, certify it again")
-        ApiStore(file).add_event(file.name, f"remove hospital {name}", "ok")
+        ApiStore(file).audit_command(f"remove hospital {name}, which {file.name} no longer lists")
 
 
 def _read_health(file: Path) -> Health:

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-from collegium.machine.api.store import API_FOLDER
 from collegium.machine.units import (
     NO_GPU_DIRECTIVES,
     hide_paths,
@@ -10,6 +9,7 @@ from collegium.machine.units import (
     render_unit,
     want_units,
 )
+from collegium.system.api_settings import API_FOLDER
 from collegium.system.privileges import find_owner, require_delegated
 from tier_global.node.config import NodeConfig
 from tier_local.provisioning.members import find_members_folder

@@ -6,10 +6,10 @@ day. The contract accepts epochs only in order, so the next one closes once the 
 
 from dataclasses import dataclass
 
+from collegium.access.refusals import write_repeat_summaries
 from collegium.web.audit_context import NO_ROLE
 from contracts.audit.log import epoch_root
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.refusals import write_repeat_summaries
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent, is_retry_due

@@ -4,9 +4,9 @@ from collections.abc import Generator
 
 from sqlalchemy import select
 
+from collegium.access.audit_log import AuditLogRow
 from contracts.audit.log import AuditRow
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditLogRow
 from orchestrator.database import Database
 
 MEDIA_TYPE = "application/x-ndjson"

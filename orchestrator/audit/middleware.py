@@ -15,13 +15,13 @@ from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from collegium.access.refusals import RefusalLog
 from collegium.web.addresses import normalize_address
 from collegium.web.audit_context import AuditAction, AuditContext, audit_as
 from collegium.web.body_limits import BODY_LIMIT_BYTES
 from collegium.web.correlation import correlation_id
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
-from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.service import mask_digest
 from orchestrator.web.authorization import get_client_address, get_operation_id
 from orchestrator.web.queueing import disconnected_while_queued

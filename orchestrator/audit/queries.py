@@ -1,16 +1,13 @@
 """Database queries for the append-only audit log."""
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, func, or_, select
+from sqlalchemy import ColumnElement, or_, select
 
-from contracts.audit.log import AuditEntry, AuditRow
-from orchestrator.audit.tables import AuditEpoch, AuditLogRow
-from orchestrator.database import Repository
+from collegium.access.audit_log import AuditLog, AuditLogRow
+from contracts.audit.log import AuditRow
+from orchestrator.audit.tables import AuditEpoch
 from orchestrator.web.access.permissions import ALLOWED, OPEN_OPERATIONS
-
-_BATCH_ROWS = 1000
 
 
 @dataclass(frozen=True)
@@ -39,27 +36,8 @@ class AuditFilter:
 _ANY = AuditFilter()
 
 
-class AuditRepository(Repository):
-    """Appends to and reads the audit log. It cannot update or delete rows."""
-
-    _appended: AuditRow | None = None
-
-    def append(self, entry: AuditEntry) -> AuditRow:
-        """Append an entry, chained to the previous row by its hash. Needs a write transaction."""
-        # This transaction holds the write lock, so its own last row is the newest.
-        row = AuditRow.after(self._appended or self.last(), **dict(entry))
-        self._session.add(AuditLogRow(**row.model_dump()))
-        self._appended = row
-        return row
-
-    def last(self) -> AuditRow | None:
-        """Return the newest row, or None for an empty log."""
-        row = self._session.scalar(select(AuditLogRow).order_by(AuditLogRow.number.desc()).limit(1))
-        return None if row is None else _audit_row(row)
-
-    def last_number(self) -> int:
-        """Return the number of the newest row, or 0 for an empty log."""
-        return self._session.scalar(select(func.max(AuditLogRow.number))) or 0
+class AuditRepository(AuditLog):
+    """The audit log, with the hub's searches and epochs."""
 
     def search(self, after: int, until: int, limit: int, filters: AuditFilter = _ANY) -> list[AuditRow]:
         """Return the matching rows within a range of row numbers.
@@ -82,7 +60,7 @@ class AuditRepository(Repository):
         if filters.text is not None:
             query = query.where(self._has_text(filters.text, filters))
         query = query.order_by(number.desc() if filters.is_newest_first else number).limit(limit)
-        return list(map(_audit_row, self._session.scalars(query)))
+        return list(map(AuditLogRow.to_row, self._session.scalars(query)))
 
     def _has_text(self, text: str, filters: AuditFilter) -> ColumnElement[bool]:
         # SQLite's LIKE is already case-insensitive, and lower() would triple the time.
@@ -110,28 +88,12 @@ class AuditRepository(Repository):
         )
         return self._session.scalar(query.limit(1)) is not None
 
-    def rows(self, first: int, last: int) -> Iterator[AuditRow]:
-        """Stream the rows from `first` to `last`, inclusive, oldest first."""
-        query = (
-            select(AuditLogRow)
-            .where(AuditLogRow.number >= first, AuditLogRow.number <= last)
-            .order_by(AuditLogRow.number)
-            .execution_options(yield_per=_BATCH_ROWS)
-        )
-        for row in self._session.scalars(query):
-            yield _audit_row(row)
-
     def first_with_other_role(self, role: str, number: int) -> AuditRow | None:
         """Return the first audit row, from row `number` on, whose caller did not have `role`; else None."""
         query = select(AuditLogRow).where(AuditLogRow.number >= number, AuditLogRow.role != role)
         row = self._session.scalar(query.order_by(AuditLogRow.number).limit(1))
-        return None if row is None else _audit_row(row)
+        return None if row is None else row.to_row()
 
     def last_epoch(self) -> AuditEpoch | None:
         """Return the newest range of audit rows that was queued for anchoring on chain, or None."""
         return self._session.scalar(select(AuditEpoch).order_by(AuditEpoch.first.desc()).limit(1))
-
-
-def _audit_row(row: AuditLogRow) -> AuditRow:
-    # Skip validation, so that a tampered row is reported by the check instead of failing here.
-    return AuditRow.model_construct(**{name: getattr(row, name) for name in AuditRow.model_fields})

@@ -8,7 +8,7 @@ from fastapi import APIRouter, Query
 from collegium.web.pagination import PagingDep
 from contracts.api.audit import AuditStateResponse
 from contracts.api.base import ListPage
-from contracts.audit.log import AuditOutcome, AuditRow
+from contracts.audit.log import AuditRow
 from contracts.protocol.messages import Address
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
@@ -31,7 +31,7 @@ SearchText = Annotated[
     Query(min_length=1, max_length=200, description="in principal, operation or reason; or a correlation id"),
 ]
 Order = Annotated[Literal["oldest", "newest"], Query(description="which rows come first")]
-Outcome = Annotated[AuditOutcome | None, Query(description="filter by outcome")]
+Outcome = Annotated[Literal["done", "refused"] | None, Query(description="filter by outcome")]
 
 
 @router.get("")

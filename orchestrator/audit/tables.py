@@ -1,50 +1,11 @@
-"""Database tables for the audit log, its epochs, refusal counts and daily usage."""
+"""Database tables for the audit log's epochs and integrity check, and for daily usage."""
 
-from typing import Any, Literal
+from typing import Literal
 
-from sqlalchemy import BigInteger, String
+from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.database.base import Address, Base, DigestText, Record
-
-_ShortText = String(200)
-
-
-class AuditLogRow(Base):
-    """A stored `contracts.audit.log.AuditRow`."""
-
-    __tablename__ = "audit_log"
-    is_state = False
-
-    number: Mapped[int] = mapped_column(BigInteger, primary_key=True, autoincrement=False)
-    time_unix_s: Mapped[int]
-    principal: Mapped[str] = mapped_column(_ShortText, index=True)
-    role: Mapped[str] = mapped_column(_ShortText)
-    operation: Mapped[str] = mapped_column(_ShortText)
-    task: Mapped[int | None] = mapped_column(index=True)
-    round: Mapped[int | None]
-    node: Mapped[str | None] = mapped_column(Address, index=True)
-    outcome: Mapped[str] = mapped_column(String(10))
-    reason: Mapped[str | None] = mapped_column(_ShortText)
-    correlation_id: Mapped[str] = mapped_column(_ShortText)
-    body_digest: Mapped[str | None] = mapped_column(DigestText, index=True)
-    # Unique, so that the hash chain cannot fork even if locking fails.
-    previous_hash: Mapped[str] = mapped_column(DigestText, unique=True)
-    hash: Mapped[str] = mapped_column(DigestText)
-
-
-class RefusalCount(Record):
-    """The number of repeats of one kind of refusal since its audit row."""
-
-    __tablename__ = "audit_refusals"
-    is_state = False
-
-    kind: Mapped[str] = mapped_column(String(64), primary_key=True)
-    account: Mapped[str] = mapped_column("principal", _ShortText, index=True)
-    entry: Mapped[dict[str, Any]]
-    """The fields that all refusals of this kind share."""
-    more: Mapped[int]
-    since_unix_s: Mapped[int] = mapped_column(index=True)
+from collegium.database.base import Base, DigestText, Record
 
 
 class AuditEpoch(Record):

@@ -177,7 +177,7 @@ def translate_database_errors() -> Iterator[None]:
     """Re-raise database errors in the block as `CommandError`."""
     from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
-    from orchestrator.common.errors import DatabaseUnavailableError
+    from collegium.web.errors import DatabaseUnavailableError
     from orchestrator.migrations.revision import UnknownSchemaError
 
     try:

@@ -23,13 +23,6 @@ class WebhookRefusedError(UnprocessableError):
     code = "webhook_refused"
 
 
-class DatabaseUnavailableError(ApiError):
-    """The database is temporarily unavailable."""
-
-    code = "unavailable"
-    status = HTTPStatus.SERVICE_UNAVAILABLE
-
-
 class StorageFullError(ApiError):
     """The store's quota is used up, or its disk is full."""
 

@@ -1,5 +1,5 @@
-"""Database access for SQLite and PostgreSQL: engines, transactions, and the worker's lease."""
+"""The hub's database: its transactions, the list of its tables, and the worker's lease."""
 
-from orchestrator.database.unit_of_work import Database, Repository, SqlDatabase, UnitOfWork, connect_database
+from collegium.database.unit_of_work import Database, Repository, SqlDatabase, UnitOfWork, connect_database
 
 __all__ = ["Database", "Repository", "SqlDatabase", "UnitOfWork", "connect_database"]

@@ -1,9 +1,13 @@
-"""Database tables for the worker's lease, and for its alerts, such as expiring certificates or low gas."""
+"""The list of all the hub's tables, and those for the worker's lease and alerts, such as low gas."""
 
-from sqlalchemy import String, Text, select
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+
+from sqlalchemy import MetaData, String, Text, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from orchestrator.database.base import Record
+from collegium.database.base import Base, Record
 
 ONLY_ROW = 1
 """The primary key of the lease."""
@@ -38,3 +42,13 @@ def load_alerts(unit: Session) -> dict[str, str]:
     return {
         each.subject: each.message for each in unit.scalars(select(AlertRecord).order_by(AlertRecord.subject))
     }
+
+
+@cache
+def all_tables() -> MetaData:
+    """Import every `tables.py` of the hub and return the combined metadata."""
+    package = Path(__file__).parents[1]
+    import_module("collegium.access.audit_log")
+    for file in (*package.glob("*/tables.py"), *package.glob("*/*/tables.py")):
+        import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
+    return Base.metadata

@@ -12,10 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from collegium.web.errors import TooManyRequestsError, UnavailableError
+from collegium.web.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
 from collegium.web.rate_limiter import RateLimiter
 from contracts.api.identity import Role
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent, is_visible

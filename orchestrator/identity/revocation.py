@@ -1,37 +1,23 @@
-"""Validity and revocation of credentials (ADR 0070).
-
-Every stored credential (token, session, sign-in link, passkey, invite, webhook) has a column ``issuers``: all
-credentials that it was derived from, directly or not, as labels such as ``token:5``. Revoking a credential
-deletes every row that lists it or a token that is deleted with it. Expiry deletes only the expired row.
-"""
+"""Validity and revocation of the hub's tokens, sessions, sign-in links, passkeys, invites and webhooks."""
 
 from collections.abc import Collection, Iterable
 
-from sqlalchemy import Table, Text, cast, delete, select
+from sqlalchemy import Table, delete, select
 
+from collegium.access.credentials import TOKEN_KIND, TOKENS_TABLE, Lineage
 from collegium.web.errors import NotAllowedError, UnauthenticatedError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
 from orchestrator.database import UnitOfWork
-from orchestrator.database.base import all_tables
+from orchestrator.database.tables import all_tables
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord, TokenRecord, UserRecord
 from orchestrator.web.access.principal import Principal
 
 Issuer = TokenRecord | SessionRecord | PasskeyRecord | UserRecord
-_KINDS: dict[type[Issuer], str] = {
-    TokenRecord: "token",
-    SessionRecord: "session",
-    PasskeyRecord: "passkey",
-    UserRecord: "user",
-}
-
-
-def format_label(record: Issuer) -> str:
-    """Return the ``kind:id`` string by which derived credentials refer to this user or credential.
-
-    It is unique forever, because row ids are never reused.
-    """
-    return f"{_KINDS[type(record)]}:{record.id}"
+LINEAGE = Lineage(
+    {TokenRecord: TOKEN_KIND, SessionRecord: "session", PasskeyRecord: "passkey", UserRecord: "user"},
+    all_tables,
+)
 
 
 def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_unix_s: int) -> bool:
@@ -139,10 +125,7 @@ def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> lis
         raise UnauthenticatedError(
             "your token or session has expired, or was revoked or replaced; sign in again"
         )
-    labels: set[str] = set()
-    for source in (each for each in sources if each is not None):
-        labels |= {format_label(source), *(() if isinstance(source, UserRecord) else source.issuers)}
-    return _drop_missing(unit, labels)
+    return LINEAGE.collect_issuers(unit, filter(None, sources))
 
 
 def find_signer(unit: UnitOfWork, caller: Principal) -> str | None:
@@ -152,15 +135,6 @@ def find_signer(unit: UnitOfWork, caller: Principal) -> str | None:
         if caller.node is None or caller.token is None
         else unit.get_one(TokenRecord, caller.token).signer
     )
-
-
-def _drop_missing(unit: UnitOfWork, labels: Collection[str]) -> list[str]:
-    """Drop expired issuers, so that the list stays short when each token creates its successor."""
-    kept: list[str] = []
-    for table, kind in _KINDS.items():
-        if ids := [int(each.partition(":")[2]) for each in labels if each.startswith(f"{kind}:")]:
-            kept += (f"{kind}:{found}" for found in unit.scalars(select(table.id).where(table.id.in_(ids))))
-    return sorted(kept)
 
 
 def load_own_sign_in(unit: UnitOfWork, caller: Principal) -> list[Issuer]:
@@ -188,27 +162,8 @@ def revoke(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -
 
 
 def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
-    """Delete every credential issued with ``record``, directly or indirectly, but not ``record`` itself.
-
-    Args:
-        unit: A writing transaction.
-        record: The credential or user whose derived credentials are revoked.
-        keep: Derived credentials that survive. What is derived from them does not.
-    """
-    pending = [format_label(record)]
-    while pending:
-        # A text search works on both databases; the quotes keep token:1 from matching token:12.
-        pattern = f'"{pending.pop()}"'
-        for table in all_tables().tables.values():
-            if "issuers" in table.c:
-                kept = [each.id for each in (record, *keep) if each.__table__ is table]
-                rows = delete(table).where(
-                    cast(table.c.issuers, Text).contains(pattern), table.c.id.not_in(kept)
-                )
-                deleted = unit.scalars(rows.returning(table.c.id)).all()
-                if table is TokenRecord.__table__:
-                    # Rotation gives a token issuers that its earlier descendants do not list.
-                    pending += (f"{_KINDS[TokenRecord]}:{each}" for each in deleted)
+    """Like `revoke`, but keep `record` itself."""
+    LINEAGE.revoke_derived(unit, record, keep)
     if isinstance(record, UserRecord):
         unit.expire(record, ["passkeys"])
 
@@ -236,4 +191,4 @@ def revoke_replaced_signers(unit: UnitOfWork, node: str, signer: str) -> None:
 
 def _list_node_credential_tables() -> list[Table]:
     # By name, because the webhooks package imports this module.
-    return [all_tables().tables[name] for name in ("api_tokens", "webhooks")]
+    return [all_tables().tables[name] for name in (TOKENS_TABLE, "webhooks")]

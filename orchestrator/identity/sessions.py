@@ -11,6 +11,7 @@ from hashlib import sha256
 
 from sqlalchemy import delete, select
 
+from collegium.access.credentials import remove_expired
 from collegium.web.audit_context import set_audit_caller
 from collegium.web.errors import NotFoundError, UnauthenticatedError
 from collegium.web.keyset import Key, Page
@@ -18,7 +19,7 @@ from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
-from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
+from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
 from orchestrator.web.access.principal import Principal
 
 SESSION_S = 12 * 3600

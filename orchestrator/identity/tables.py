@@ -2,40 +2,25 @@
 
 from typing import Literal
 
-from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint, delete
-from sqlalchemy.orm import Mapped, Session, mapped_column, relationship
+from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint
+from sqlalchemy.orm import Mapped, mapped_column, relationship
 
+from collegium.access.credentials import TOKENS_TABLE, UNIQUE_IDS, Credential, DerivedRecord
+from collegium.database.base import Address, Base, Record, RowNumber
 from contracts.api.identity import Role
-from orchestrator.database.base import Address, Base, Record, RowNumber
 from orchestrator.web.access.principal import Principal
 
 SessionKind = Literal["session", "ticket", "challenge"]
 
 
-# Ids are never reused: ``issuers`` refers to them.
-_UNIQUE_IDS = {"sqlite_autoincrement": True}
-
-
-class DerivedRecord(Record):
-    """A credential that is revoked with any of its ``issuers`` (see ``identity.revocation``)."""
-
-    __abstract__ = True
-
-    issuers: Mapped[list[str]] = mapped_column(JSON, default_factory=list, kw_only=True)
-
-
-class _Credential(DerivedRecord):
+class _Credential(Credential):
     """A hashed secret and the principal that it stands for."""
 
     __abstract__ = True
 
-    id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
-    secret_hash: Mapped[str] = mapped_column(String(64), unique=True, repr=False)
-    name: Mapped[str] = mapped_column(String(100))
-    role: Mapped[Role] = mapped_column(String(20))
-    node: Mapped[str | None] = mapped_column(Address)
-    operations: Mapped[list[str] | None] = mapped_column(JSON(none_as_null=True))
-    expires_unix_s: Mapped[int]
+    role: Mapped[Role] = mapped_column(String(20), sort_order=2)
+    node: Mapped[str | None] = mapped_column(Address, sort_order=2)
+    operations: Mapped[list[str] | None] = mapped_column(JSON(none_as_null=True), sort_order=2)
 
     def holder(self, token: int | None) -> Principal:
         """Return the credential's principal. `token` is the id of the API token it depends on, if any."""
@@ -46,8 +31,8 @@ class _Credential(DerivedRecord):
 class TokenRecord(_Credential):
     """An API token. If it was obtained by node sign-in, it is valid only while `signer` is the node's key."""
 
-    __tablename__ = "api_tokens"
-    __table_args__ = _UNIQUE_IDS
+    __tablename__ = TOKENS_TABLE
+    __table_args__ = UNIQUE_IDS
 
     created_unix_s: Mapped[int]
     issued_by: Mapped[str] = mapped_column(String(100))
@@ -58,7 +43,7 @@ class SessionRecord(_Credential):
     """A browser session, a sign-in ticket or a used challenge. It is deleted with its API token."""
 
     __tablename__ = "sessions"
-    __table_args__ = _UNIQUE_IDS
+    __table_args__ = UNIQUE_IDS
 
     kind: Mapped[SessionKind] = mapped_column(String(10))
     token: Mapped[int | None] = mapped_column(ForeignKey("api_tokens.id", ondelete="CASCADE"), index=True)
@@ -73,7 +58,7 @@ class PasskeyRecord(DerivedRecord):
     """A passkey's public key (COSE) and credential id."""
 
     __tablename__ = "passkeys"
-    __table_args__ = _UNIQUE_IDS
+    __table_args__ = UNIQUE_IDS
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
     user: Mapped[int] = mapped_column(ForeignKey("users.id", ondelete="CASCADE"), index=True)
     name: Mapped[str] = mapped_column(String(100))
@@ -89,7 +74,7 @@ class UserRecord(Record):
 
     __tablename__ = "users"
     # Ids are never reused, because passkeys contain them.
-    __table_args__ = (UniqueConstraint("sign_in_method", "subject", name="uq_users"), _UNIQUE_IDS)
+    __table_args__ = (UniqueConstraint("sign_in_method", "subject", name="uq_users"), UNIQUE_IDS)
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
     sign_in_method: Mapped[Literal["passkey", "provider"]] = mapped_column(String(10))
     subject: Mapped[str] = mapped_column(String(255))
@@ -117,14 +102,3 @@ class ChallengeKeyRow(Base):
     is_state = False
 
     key: Mapped[str] = mapped_column(String(64), primary_key=True)
-
-
-def remove_expired(unit: Session, table: type[_Credential], now_unix_s: int) -> None:
-    """Delete expired credentials.
-
-    Args:
-        unit: Write transaction.
-        table: `TokenRecord` or `SessionRecord`.
-        now_unix_s: Current time.
-    """
-    unit.execute(delete(table).where(table.expires_unix_s <= now_unix_s))

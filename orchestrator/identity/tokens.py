@@ -14,6 +14,7 @@ from typing import Annotated
 from pydantic import ConfigDict, Field, StrictBool
 from sqlalchemy import delete, select
 
+from collegium.access.credentials import remove_expired
 from collegium.system.files import atomic_writer
 from collegium.web.audit_context import audit_as, build_local_context
 from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
@@ -26,7 +27,7 @@ from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
-from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
+from orchestrator.identity.tables import SessionRecord, TokenRecord
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import GRANT, Principal
 from orchestrator.web.bodies import Body
@@ -177,7 +178,7 @@ class TokenService:
                 _require_within(caller, record.role, record.node, record.operations)
                 _require_no_longer(caller, now_unix_s + lifetime_s)
                 record.signer = revocation.find_signer(unit, caller)
-            record.issuers = sorted({*record.issuers, *issuers} - {revocation.format_label(record)})
+            record.issuers = sorted({*record.issuers, *issuers} - {revocation.LINEAGE.format_label(record)})
             record.secret_hash = hash_secret(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))

@@ -106,7 +106,10 @@ class UserService:
             if own is not None:
                 # Replacing a passkey: sign in with the old one, add the new one, remove the old one.
                 passkeys = _load_user(unit, user).passkeys
-                keep += [own, *(each for each in passkeys if revocation.format_label(own) in each.issuers)]
+                keep += [
+                    own,
+                    *(each for each in passkeys if revocation.LINEAGE.format_label(own) in each.issuers),
+                ]
                 own.passkey = None if own.passkey == passkey else own.passkey
             revocation.revoke(unit, record, keep=keep)
             sessions = delete(SessionRecord).filter_by(user=user)
@@ -193,7 +196,7 @@ class UserService:
         """Create a link that, like its session, is revoked with the token that requested it."""
         now_unix_s = self.clock.now_unix_s()
         holder = replace(record.holder("link", now_unix_s + SESSION_S), token=token)
-        return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.format_label(record)}))
+        return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.LINEAGE.format_label(record)}))
 
 
 def _find_user(unit: UnitOfWork, method: Literal["passkey", "provider"], subject: str) -> UserRecord | None:

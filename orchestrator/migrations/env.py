@@ -2,7 +2,7 @@
 
 from alembic import context
 
-from orchestrator.database.base import all_tables
+from orchestrator.database.tables import all_tables
 
 connection = context.config.attributes["connection"]
 context.configure(

@@ -4,10 +4,10 @@ from alembic import command
 from alembic.config import Config
 from sqlalchemy.orm import Session
 
+from collegium.database.engine import open_engine, with_write_lock
 from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.database.base import all_tables
-from orchestrator.database.engine import open_engine, with_write_lock
+from orchestrator.database.tables import all_tables
 from orchestrator.migrations.revision import read_revision, revisions
 
 _SCRIPTS = "orchestrator:migrations"

@@ -6,13 +6,13 @@ from typing import Any
 from sqlalchemy import Select, case, func, select, tuple_
 from sqlalchemy.orm import undefer
 
+from collegium.database.base import collate_binary
 from collegium.web.keyset import Key
 from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.tables import LABELS
 from orchestrator.database import Repository
-from orchestrator.database.base import collate_binary
 from orchestrator.models.tables import EvaluationRecord
 
 MAX_RESULTS = 20

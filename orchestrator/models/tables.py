@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import JSON, Float, String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.database.base import DigestText, Record
+from collegium.database.base import DigestText, Record
 
 
 class EvaluationRecord(Record):

@@ -6,11 +6,11 @@ from typing import Any
 from fastapi import APIRouter, Response
 
 import collegium
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.api.health import VERSION_HEADER, HealthResponse, ReadyResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database.tables import load_alerts
 from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.services import ServicesDep

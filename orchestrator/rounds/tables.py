@@ -3,9 +3,9 @@
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
+from collegium.database.base import Address, DigestText, Record
 from contracts.api.rounds import CommentKind
 from orchestrator.chain.projection.tables import DocumentKey
-from orchestrator.database.base import Address, DigestText, Record
 
 
 class AbsenceNote(Record):

@@ -5,12 +5,12 @@ from operator import attrgetter
 
 from sqlalchemy import delete, func, select
 
+from collegium.database.base import DigestText
 from contracts.api.drafts import TaskTemplateResponse
 from contracts.api.statistics import StatisticsResponse
 from contracts.task import TaskSpec
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
-from orchestrator.database.base import DigestText
 from orchestrator.tasks.tables import SpecMetadata, TemplateStatistics
 
 _OF_A_TASK = func.length(NameRow.subject) == DigestText.length

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import JSON, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.database.base import Address, DigestText, Record
+from collegium.database.base import Address, DigestText, Record
 
 
 class SpecMetadata(Record):

@@ -3,10 +3,10 @@
 from sqlalchemy import JSON, BigInteger, ForeignKey, Index, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column
 
+from collegium.access.credentials import DerivedRecord
+from collegium.database.base import Address, Record, RowNumber
 from contracts.api.events import DeliveryStatus
-from orchestrator.database.base import Address, Record, RowNumber
 from orchestrator.events.rules import Announcement, is_visible_to_network
-from orchestrator.identity.tables import DerivedRecord
 
 MAX_ERROR_LENGTH = 300
 TEST_EVENT = "webhook.test"

@@ -5,6 +5,7 @@ The audit log, the projection and the outbox are kept forever.
 
 from sqlalchemy import delete, func, select
 
+from collegium.access.credentials import remove_expired
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import Clock
@@ -12,7 +13,7 @@ from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.tables import ActionRecord
 from orchestrator.governance.enrolment.tables import InviteRecord
-from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
+from orchestrator.identity.tables import SessionRecord, TokenRecord
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.webhooks.tables import Delivery, Subscription
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from sqlalchemy import exists, func, select
 
+from collegium.access.audit_log import AuditLogRow
 from contracts.api.ledger import IntentStatus
-from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.rules import IN_FLIGHT
 from orchestrator.chain.outbox.tables import IntentRow
 from orchestrator.chain.projection.queries import ProjectionRepository

@@ -15,6 +15,7 @@ from queue import SimpleQueue
 
 from collegium.chain.client import EndpointPool
 from collegium.system.retry import backoff_delay_s
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit import self_check
@@ -25,7 +26,6 @@ from orchestrator.chain.ports import ChainError
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.service import RpcHealthCheck
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.composition import load_webhook_config, open_artifacts, open_database
 from orchestrator.database.lease import LeasedDatabase, LeaseLostError, WorkerLease
 from orchestrator.governance.council.service import queue_executable_actions

@@ -12,12 +12,12 @@ from pathlib import Path
 from fastapi.testclient import TestClient
 from sqlalchemy import insert
 
+from collegium.access.audit_log import AuditLogRow
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
 from contracts.protocol.settlement import Fault
 from contracts.protocol.signatures import derive_address
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState

@@ -19,6 +19,7 @@ from unittest import mock
 import httpx
 from fastapi.testclient import TestClient
 
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import Terms
@@ -27,7 +28,6 @@ from orchestrator.app import create_app_from_environment
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import connect_database
 from orchestrator.settings import Settings, load_settings
 from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S

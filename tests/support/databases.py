@@ -11,8 +11,8 @@ from typing import Any, Protocol
 
 from sqlalchemy import event, inspect
 
+from collegium.database.engine import open_engine
 from orchestrator.database import SqlDatabase, connect_database
-from orchestrator.database.engine import open_engine
 from orchestrator.migrations.migrate import migrate
 from tests.support.postgresql import PostgresqlServer
 from tests.support.postgresql_pool import DatabasePool

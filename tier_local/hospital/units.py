@@ -2,13 +2,13 @@
 
 from pathlib import Path
 
-from collegium.machine.api.store import API_FOLDER
 from collegium.machine.units import (
     hide_paths,
     render_paths_directive,
     render_unit,
     want_units,
 )
+from collegium.system.api_settings import API_FOLDER
 from tier_local.devices import count_gpus, requires_gpu
 from tier_local.provisioning.hospital import RESULTS_FOLDER, HospitalSettings
 

@@ -5,6 +5,7 @@ A failure exits with code 1, on which a supervisor retries. A broken API must no
 
 import os
 import shutil
+import socket
 import ssl
 import sys
 import tempfile
@@ -23,9 +24,21 @@ from collegium.system.files import locked_folder
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import SandboxError, enter_sandbox
 from collegium.system.settings_file import resolve_paths, stop_when_changed
-from collegium.web.connections import MAX_HANDSHAKES, prepare_server
+from collegium.web.connections import prepare_server
 
 _SHUTDOWN_TIMEOUT_S = 5
+_ACCEPTED_AT_ONCE = 4
+"""Few, so that a new connection can present its token before a flood from the same address evicts it."""
+
+
+class _Server(uvicorn.Server):
+    """Lets many connections wait in the kernel, although asyncio accepts a whole `backlog` at once."""
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        await super().startup(sockets)
+        for listener in (each for server in self.servers for each in server.sockets):
+            with socket.socket(fileno=os.dup(listener.fileno())) as duplicate:
+                duplicate.listen(socket.SOMAXCONN)
 
 
 def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
@@ -51,8 +64,7 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
         host=settings.host,
         port=settings.port,
         loop="asyncio",
-        # asyncio accepts a whole backlog at once.
-        backlog=MAX_HANDSHAKES,
+        backlog=_ACCEPTED_AT_ONCE,
         # uvicorn does not know of the TLS layer, and would announce a plain URL.
         log_level="warning",
         proxy_headers=False,
@@ -64,7 +76,7 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     # Only now, because the sandbox does not cover threads that exist already.
     stop_when_changed(file, apply_edit, CommandError)
     print_status(f"serving {settings.url}")
-    uvicorn.Server(config).run()
+    _Server(config).run()
 
 
 def _load_tls(settings: ApiSettings) -> ssl.SSLContext | None:

@@ -1,7 +1,9 @@
 """The application, and the endpoints that every machine has: health, metrics, tokens, audit log and jobs."""
 
+import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import cache
 from http import HTTPStatus
@@ -21,8 +23,8 @@ from pydantic import BaseModel
 import collegium
 from collegium.cli.output import CommandError
 from collegium.machine.api.jobs import JobRunner
-from collegium.machine.api.routing import ContextDep, create_routers
-from collegium.machine.api.store import ApiStore, AuditEvent, Job, NewToken, Token, TokenRequest
+from collegium.machine.api.routing import AccessControl, ContextDep, create_routers
+from collegium.machine.api.store import ApiStore, AuditCheck, AuditEvent, Job, NewToken, Token, TokenRequest
 from collegium.machine.errors import translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import Check
@@ -33,7 +35,6 @@ from collegium.web.media_types import JsonRoute
 from collegium.web.openapi import describe_routes
 from collegium.web.pagination import PagingDep
 from collegium.web.problems import install_error_handlers
-from collegium.web.rate_limiter import RateLimiter
 from contracts.api.base import ListPage
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 
@@ -46,8 +47,7 @@ _ABOUT = (
 )
 _DOCS_POLICY = "default-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'"
 _JOB_POLL_S = 0.25
-_AUDITED_REFUSALS, _AUDITED_REFUSAL_INTERVAL_S = 10, 3600
-"""Per address, so that a client without a valid token cannot fill the disk."""
+_FLUSH_INTERVAL_S = 60
 _ANONYMOUS_THREADS = anyio.CapacityLimiter(2)
 """Requests without a token must not occupy the threads that the others need."""
 
@@ -112,17 +112,36 @@ def create_app(api: MachineApi, settings_file: Path) -> FastAPI:
     """Build a machine's application. It reads the settings file again for each request."""
     routes = [route for router in (public, *api.routers, read, operate, policy) for route in router.routes]
     app = FastAPIOffline(
-        None, None, title=api.title, routes=list(routes), static_url="/static", redirect_slashes=False
+        None,
+        None,
+        title=api.title,
+        routes=list(routes),
+        static_url="/static",
+        redirect_slashes=False,
+        lifespan=_flush_refusals,
     )
     app.openapi = cache(lambda: describe_routes(routes, api.title, _ABOUT))  # type: ignore[method-assign]
     app.state.api, app.state.settings_file, app.state.store = api, settings_file, ApiStore(settings_file)
     app.state.jobs = JobRunner(app.state.store)
-    app.state.refusals = RateLimiter(_AUDITED_REFUSALS, _AUDITED_REFUSAL_INTERVAL_S)
+    app.state.access = AccessControl(app.state.store)
     install_error_handlers(app)
     app.add_middleware(HeaderLimitMiddleware)
     # No HSTS: it would apply to every other service on the machine's host name.
     app.add_middleware(HeadersMiddleware, is_https=False)
     return app
+
+
+@asynccontextmanager
+async def _flush_refusals(app: FastAPI) -> AsyncIterator[None]:
+    async def repeat() -> None:
+        while True:
+            await asyncio.sleep(_FLUSH_INTERVAL_S)
+            await app.state.access.flush()
+
+    task = asyncio.create_task(repeat())
+    yield
+    task.cancel()
+    await app.state.access.flush()
 
 
 @public.get("/docs", include_in_schema=False)
@@ -187,15 +206,20 @@ def get_metrics(context: ContextDep) -> Response:
         )
     tokens = gauge("token_expiry_timestamp_seconds", "Expiry of an API token.", "id", "name")
     for token in context.store.list_tokens():
-        if not token.is_revoked:
-            tokens.labels(token.id, token.name).set(token.expires_unix_s)
+        tokens.labels(token.id, token.name).set(token.expires_unix_s)
     return PlainTextResponse(generate_latest(registry))
 
 
 @read.get("/v1/audit")
 def list_audit_events(context: ContextDep, paging: PagingDep) -> ListPage[AuditEvent]:
-    """List the attempted changes and the requests with an invalid token, oldest first."""
-    return paging.by_position(context.store.list_events())
+    """List the changes and the refused requests, oldest first."""
+    return paging.respond(context.store.list_events(paging.after(int), paging.limit))
+
+
+@read.get("/v1/audit/check")
+def check_audit_log(context: ContextDep) -> AuditCheck:
+    """Check the audit log's hash chain. To notice a log that was rewritten, keep `last_hash` elsewhere."""
+    return context.store.check_audit_log()
 
 
 @operate.get("/v1/jobs")

@@ -1,7 +1,11 @@
 """Routes that check a token's scope, audit every change, and follow the hub's HTTP conventions."""
 
+import asyncio
+import logging
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any
@@ -10,19 +14,26 @@ from fastapi import APIRouter, Depends, Request, Response, Security, params
 from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPBearer
 
+from collegium.access.refusals import RefusalLog, write_repeat_summaries
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
 from collegium.machine.api.jobs import Operation
-from collegium.machine.api.store import ApiStore, Job, Scope, Token
+from collegium.machine.api.store import ApiStore, Job, Scope, Token, now_unix_s
 from collegium.machine.errors import translate_errors
-from collegium.web.addresses import normalize_address
+from collegium.web.audit_context import ANONYMOUS, AuditAction, AuditContext, audit_as, set_audit_caller
 from collegium.web.connections import assign_to_account
-from collegium.web.errors import NotAllowedError, UnauthenticatedError, UnprocessableError
+from collegium.web.correlation import correlation_id
+from collegium.web.errors import ApiError, NotAllowedError, UnauthenticatedError, UnprocessableError
 from collegium.web.media_types import JsonRoute
 from collegium.web.preconditions import apply_etag
-from collegium.web.problems import Problem, problem_response, to_problem_response
+from collegium.web.problems import problem_response, to_problem_response
+from collegium.web.rate_limiter import AuthFailureLimiter, RateLimiter
+from contracts.audit.log import AuditOutcome
 from contracts.sanitize import sanitize_excerpt
 
+logger = logging.getLogger(__name__)
+
+_Handler = Callable[[Request], Coroutine[Any, Any, Response]]
 _BINARY = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 FILE_BODY = {"requestBody": {"required": True, "content": _BINARY}}
 """`openapi_extra` of an endpoint that reads a file from the request."""
@@ -30,6 +41,9 @@ FILE_RESPONSE: dict[str, Any] = {"response_class": Response, "responses": {200: 
 """Options of an endpoint that returns a file."""
 
 _MAX_CONNECTIONS_PER_TOKEN = 64
+MAX_REQUESTS_PER_MINUTE = 6000
+_AUDIT_WAIT_S = 1.0
+"""How long a refusal or an emergency stop waits for its audit row, before it responds anyway."""
 _BEARER = HTTPBearer(auto_error=False, description="A token of this machine. The hub's tokens are not valid.")
 _STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
 _STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409, "precondition_failed": 412}
@@ -37,81 +51,165 @@ _STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409,
 
 def create_routers() -> tuple[APIRouter, ...]:
     """Return one router for each scope: `read`, `operate` and `policy`."""
-    return tuple(
-        APIRouter(
-            route_class=_ScopedRoute,
-            dependencies=[Security(_BEARER, scopes=[scope.value])],
-            tags=[f"Scope: {scope}"],
-            responses={404: {}, 409: {}, 422: {}},
-        )
-        for scope in Scope
+    return tuple(_create_router(scope, _ScopedRoute) for scope in Scope)
+
+
+def create_emergency_router() -> APIRouter:
+    """Return a router of the scope `operate` that needs no audit log and has no rate limit.
+
+    Its endpoints must be `async` and bring their own thread, as other requests may occupy the shared ones.
+    """
+    return _create_router(Scope.OPERATE, _EmergencyRoute)
+
+
+def _create_router(scope: Scope, route_class: type[JsonRoute]) -> APIRouter:
+    return APIRouter(
+        route_class=route_class,
+        dependencies=[Security(_BEARER, scopes=[scope.value])],
+        tags=[f"Scope: {scope}"],
+        responses={404: {}, 409: {}, 422: {}, 429: {}},
     )
 
 
-async def _authenticate(request: Request) -> Token:
-    """Return the request's token. Audits an invalid one, and raises `UnauthenticatedError`."""
-    store: ApiStore = request.app.state.store
-    if bearer := await _BEARER(request):
-        if token := await run_in_threadpool(store.authenticate, bearer.credentials):
-            assign_to_account(request.scope, f"token {token.id}", _MAX_CONNECTIONS_PER_TOKEN)
+class AccessControl:
+    """One API's authentication, rate limits and log of refusals. Use it from the event loop."""
+
+    def __init__(self, store: ApiStore) -> None:
+        self.requests = RateLimiter(MAX_REQUESTS_PER_MINUTE, 60 / MAX_REQUESTS_PER_MINUTE)
+        self._store, self._auth_failures = store, AuthFailureLimiter()
+        self._refusals = RefusalLog(store.database, now_unix_s)
+        self._writer = ThreadPoolExecutor(1)
+        self._is_flushing = False
+
+    async def authenticate(self, request: Request) -> Token:
+        """Return the request's token, or raise `UnauthenticatedError`, with a delay after many failures."""
+        bearer = await _BEARER(request)
+        # Not in a thread: a valid token must not queue behind invalid ones, or behind long operations.
+        if bearer and (token := self._store.authenticate(bearer.credentials)):
+            assign_to_account(request.scope, account := f"token {token.id}", _MAX_CONNECTIONS_PER_TOKEN)
+            set_audit_caller(f"{account} ({token.name})", token.scope.value, account)
             return token
-        address = normalize_address(request.client.host if request.client else "unknown")
-        if request.app.state.refusals.take(address) == 0:
-            # The route's pattern, so that the client chooses no text in the log.
-            action = f"{request.method} {request.scope['route'].path}"
-            await run_in_threadpool(store.add_event, f"address {address}", action, UnauthenticatedError.code)
-    raise UnauthenticatedError("send a valid token of this machine as `Authorization: Bearer TOKEN`")
+        await asyncio.sleep(self._auth_failures.delay_s(_get_address(request)))
+        raise UnauthenticatedError("send a valid token of this machine as `Authorization: Bearer TOKEN`")
+
+    async def audit_refusal(self, context: AuditContext) -> None:
+        """Log a request that was not admitted. Repeats are only counted, so they cannot fill the disk."""
+        if self._refusals.buffer(context) and not self._is_flushing:
+            await self.flush()
+
+    async def flush(self) -> None:
+        """Write the buffered refusals, and the counts of repeats that are due."""
+
+        def write() -> None:
+            try:
+                self._refusals.flush()
+                write_repeat_summaries(self._store.database, now_unix_s())
+            finally:
+                self._is_flushing = False
+
+        self._is_flushing = True
+        await self.try_writing(write, "refused requests")
+
+    async def try_writing(self, write: Callable[[], object], subject: str) -> None:
+        """Write to the audit log in the background, and wait only briefly. A failure is logged."""
+
+        def attempt() -> None:
+            try:
+                write()
+            except ApiError as error:
+                logger.error("the audit log lacks %s: %s", subject, error)
+
+        await asyncio.wait([asyncio.wrap_future(self._writer.submit(attempt))], timeout=_AUDIT_WAIT_S)
 
 
 class _ScopedRoute(JsonRoute):
-    """Checks the token before the body is read, and writes the audit event before the change is made."""
+    """Checks the token before the body is read, and writes an audit row before a change is made."""
 
-    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        handle = super().get_route_handler()
+    is_rate_limited = True
 
-        async def respond(request: Request, token: Token) -> Response:
-            try:
-                self._check_request(request, token)
-                with translate_errors():
-                    return apply_etag(request, await handle(request))
-            except CommandError as error:
-                status = _STATUS_BY_CODE.get(error.code) or _STATUS_BY_EXIT_CODE.get(error.exit_code, 503)
-                return problem_response(HTTPStatus(status), error.code, str(error))
-            except Exception as error:
-                if (problem := to_problem_response(error)) is None:
+    def get_route_handler(self) -> _Handler:
+        handle = partial(self._respond, super().get_route_handler())
+
+        async def admit(request: Request) -> Response:
+            access: AccessControl = request.app.state.access
+            # A refusal names the route's pattern, so that clients cannot vary it to get more rows.
+            context = AuditContext(_describe(request, self.path), f"{ANONYMOUS} at {_get_address(request)}")
+            with audit_as(context):
+                try:
+                    self._authorize(request, await access.authenticate(request))
+                except ApiError as error:
+                    context.reason = error.code
+                    if "Authorization" in request.headers:
+                        await access.audit_refusal(context)
                     raise
-                return problem
+                if request.method == "GET":
+                    return await handle(request)
+                # Not request.url, which the Host header can distort.
+                target = f"{request.scope['path']}?{request.query_params}".rstrip("?")
+                context.action, request.state.audit_context = _describe(request, target), context
+                return await self._change(request, context, handle)
 
-        async def authenticate_and_audit(request: Request) -> Response:
-            store: ApiStore = request.app.state.store
-            token = request.state.token = await _authenticate(request)
-            if request.method == "GET":
-                return await respond(request, token)
-            # Not request.url, which the Host header can distort.
-            target = f"{request.scope['path']}?{request.query_params}".rstrip("?")
-            actor, action = f"token {token.id} ({token.name})", sanitize_excerpt(f"{request.method} {target}")
-            request.state.event_id = await run_in_threadpool(store.add_event, actor, action)
-            response = await respond(request, token)
-            # A job stores its own outcome.
-            if response.status_code != HTTPStatus.ACCEPTED:
-                is_ok = response.status_code < HTTPStatus.BAD_REQUEST
-                outcome = "ok" if is_ok else Problem.model_validate_json(bytes(response.body)).code
-                await run_in_threadpool(store.set_outcome, request.state.event_id, outcome)
-            return response
+        return admit
 
-        return authenticate_and_audit
-
-    def _check_request(self, request: Request, token: Token) -> None:
+    def _authorize(self, request: Request, token: Token) -> None:
         (security,) = self.dependencies
         assert isinstance(security, params.Security) and security.scopes  # noqa: PT018
+        if self.is_rate_limited:
+            request.app.state.access.requests.require(str(token.id))
         if not token.scope.includes(required := Scope(security.scopes[0])):
             raise NotAllowedError(f"this needs the scope {required}, but the token has {token.scope}")
-        # A misplaced or misspelt `dry_run` must not be ignored.
-        dependants = (self.dependant, *self.dependant.dependencies)
-        known = {field.alias for dependant in dependants for field in dependant.query_params}
-        if unknown := request.query_params.keys() - known:
-            message = f"there is no query parameter {sanitize_excerpt(min(unknown))}"
-            raise UnprocessableError(message, code="invalid_request")
+        request.state.token = token
+
+    async def _change(self, request: Request, context: AuditContext, handle: _Handler) -> Response:
+        store: ApiStore = request.app.state.store
+        request.state.first_row = await run_in_threadpool(store.audit, context, "started")
+        response = await handle(request)
+        # A job stores its own outcome.
+        if response.status_code != HTTPStatus.ACCEPTED:
+            await run_in_threadpool(store.audit, context, _to_outcome(response))
+        return response
+
+    async def _respond(self, handle: _Handler, request: Request) -> Response:
+        try:
+            # A misplaced or misspelt `dry_run` must not be ignored.
+            dependants = (self.dependant, *self.dependant.dependencies)
+            known = {field.alias for dependant in dependants for field in dependant.query_params}
+            if unknown := request.query_params.keys() - known:
+                message = f"there is no query parameter {sanitize_excerpt(min(unknown))}"
+                raise UnprocessableError(message, code="invalid_request")
+            with translate_errors():
+                return apply_etag(request, await handle(request))
+        except CommandError as error:
+            status = _STATUS_BY_CODE.get(error.code) or _STATUS_BY_EXIT_CODE.get(error.exit_code, 503)
+            return problem_response(HTTPStatus(status), error.code, str(error))
+        except Exception as error:
+            if (problem := to_problem_response(error)) is None:
+                raise
+            return problem
+
+
+class _EmergencyRoute(_ScopedRoute):
+    """Makes its change first, and then tries to audit it."""
+
+    is_rate_limited = False
+
+    async def _change(self, request: Request, context: AuditContext, handle: _Handler) -> Response:
+        response = await handle(request)
+        write = partial(request.app.state.store.audit, context, _to_outcome(response))
+        await request.app.state.access.try_writing(write, f"{self.name} by {context.principal}")
+        return response
+
+
+def _get_address(request: Request) -> str:
+    return request.client.host if request.client else "unknown"
+
+
+def _describe(request: Request, target: str) -> Callable[[], AuditAction]:
+    return partial(AuditAction, sanitize_excerpt(f"{request.method} {target}"), correlation_id() or "none")
+
+
+def _to_outcome(response: Response) -> AuditOutcome:
+    return "done" if response.status_code < HTTPStatus.BAD_REQUEST else "refused"
 
 
 @dataclass(frozen=True)
@@ -140,18 +238,23 @@ class Context:
         return token
 
     def audit(self, detail: str) -> None:
-        """Add arguments to the request's audit event. They must contain no record and no secret."""
-        self.store.set_detail(self.request.state.event_id, detail)
+        """Log arguments of the request that its URL lacks. They must contain no record and no secret."""
+        self.store.audit(self.request.state.audit_context, "started", detail)
 
     def start_job(self, operation: Operation, clean_up: Callable[[], None] = lambda: None) -> Job:
         """Run an operation in the background, and set the response's `Location` to its job."""
-        job = Job(id=self.request.state.event_id, kind=self.request.scope["route"].name)
+        job = Job(id=self.request.state.first_row, kind=self.request.scope["route"].name)
         self.request.app.state.jobs.start(job, operation, clean_up)
         self.response.headers["Location"] = f"/v1/jobs/{job.id}"
         return job
 
 
-ContextDep = Annotated[Context, Depends(Context)]
+async def _get_context(request: Request, response: Response) -> Context:
+    # `async`, because FastAPI would wait for a thread to call anything else.
+    return Context(request, response)
+
+
+ContextDep = Annotated[Context, Depends(_get_context)]
 
 
 async def _read_body(request: Request) -> bytes:

@@ -1,42 +1,32 @@
-"""The tokens, audit log and jobs of a node's or a hospital's REST API, in one SQLite file."""
+"""The database of a node's or a hospital's REST API: the hub's tokens and audit log, and jobs."""
 
-import sqlite3
 import time
-from contextlib import closing
+import weakref
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
+from sqlalchemy import URL, delete, inspect, select, text
 
+from collegium.access.audit_log import AuditLog, AuditLogRow
+from collegium.access.credentials import remove_expired
+from collegium.database.unit_of_work import UnitOfWork, connect_database
+from collegium.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
 from collegium.machine.errors import NotFoundError
+from collegium.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
 from collegium.system.files import write_private
+from collegium.web.audit_context import AuditContext, build_local_context
 from collegium.web.errors import UnauthenticatedError
+from collegium.web.keyset import Key, Page
 from collegium.web.tokens import generate_secret, hash_secret, require_within_lifetime
 from contracts.api.base import Name, StrictInteger
+from contracts.audit.hash_chain import check_chain
+from contracts.audit.log import AuditEntry, AuditOutcome, AuditRow
+from contracts.digests import sha256_digest
+from contracts.protocol.terms import DAY_S
 
-API_FOLDER = "api"
-"""The API's folder, next to the machine's settings. No sandbox of a site or of a node can read it."""
-DATABASE_FILE = "api.sqlite"
-FIRST_TOKEN_FILE = "operator.token"
 MAX_WRITE_TOKEN_DAYS = 90
-_DAY_S = 86_400
-_LOCK_TIMEOUT_S = 30.0
-_TABLES = """
-CREATE TABLE IF NOT EXISTS tokens (
-    id INTEGER PRIMARY KEY, hash BLOB UNIQUE, name TEXT, scope TEXT, expires_unix_s INTEGER,
-    is_revoked INTEGER DEFAULT 0
-);
-CREATE TABLE IF NOT EXISTS issuers (token INTEGER PRIMARY KEY, issuer INTEGER);
-CREATE TABLE IF NOT EXISTS audit (
-    id INTEGER PRIMARY KEY, time_unix_s INTEGER, actor TEXT, action TEXT, outcome TEXT, detail TEXT
-);
-CREATE TABLE IF NOT EXISTS jobs (id INTEGER PRIMARY KEY, job TEXT);
-"""
-_REVOKE = """
-WITH RECURSIVE derived(id) AS (VALUES (?) UNION SELECT token FROM issuers JOIN derived ON issuer = id)
-UPDATE tokens SET is_revoked = 1 WHERE id IN derived
-"""
 
 
 class Scope(StrEnum):
@@ -74,11 +64,12 @@ class TokenRequest(BaseModel):
 class Token(BaseModel):
     """An API token, without its secret."""
 
+    model_config = ConfigDict(from_attributes=True)
+
     id: int
     name: str
     scope: Scope
     expires_unix_s: int
-    is_revoked: bool
 
 
 class NewToken(Token):
@@ -87,15 +78,18 @@ class NewToken(Token):
     secret: str
 
 
-class AuditEvent(BaseModel):
-    """An attempted change, or an invalid token. `outcome` is `ok`, an error code, or else `started`."""
+class AuditEvent(AuditRow):
+    """A row of the audit log. `detail` has arguments that the URL lacks; `body_digest` is its SHA-256."""
 
-    id: int
-    time_unix_s: int
-    actor: str
-    action: str
-    outcome: str
     detail: str | None
+
+
+class AuditCheck(BaseModel):
+    """The state of the audit log's hash chain. It is intact if `problems` is empty."""
+
+    rows: int
+    last_hash: str | None
+    problems: list[str]
 
 
 class JobError(BaseModel):
@@ -106,7 +100,7 @@ class JobError(BaseModel):
 
 
 class Job(BaseModel):
-    """A long operation. Its `id` is that of the audit event that started it."""
+    """A long operation. Its `id` is the number of the audit row that started it."""
 
     id: int
     kind: Annotated[str, Field(examples=["run_doctor"])]
@@ -124,10 +118,19 @@ class ApiStore:
     """
 
     def __init__(self, settings_file: Path) -> None:
-        self.folder = settings_file.with_name(API_FOLDER)
+        self._settings_file, self.folder = settings_file, settings_file.with_name(API_FOLDER)
         self.folder.mkdir(mode=0o700, exist_ok=True)
-        with closing(self._connect()) as database:
-            database.executescript(_TABLES)
+        self.database = connect_database(URL.create("sqlite", database=str(self.folder / DATABASE_FILE)))
+        weakref.finalize(self, self.database.close)
+        # Without the write lock, so that a locked database can still be read.
+        with self.database.read() as unit:
+            is_current = inspect(unit.connection()).has_table(TokenRow.__tablename__)
+        if not is_current:
+            with self.database.write() as unit:
+                create_tables(unit)
+
+    def __reduce__(self) -> tuple[type[Self], tuple[Path]]:
+        return type(self), (self._settings_file,)
 
     def create_token(self, request: TokenRequest, issuer: Token | None = None) -> NewToken:
         """Create a token. Only the hash of its secret is stored.
@@ -138,105 +141,119 @@ class ApiStore:
 
         Raises:
             NotAllowedError: It would outlive the issuer without being read-only.
-            UnauthenticatedError: The issuer has just been revoked.
+            UnauthenticatedError: The issuer has just expired or been revoked.
         """
         secret = generate_secret()
-        expires_unix_s = int(time.time()) + (request.days or MAX_WRITE_TOKEN_DAYS) * _DAY_S
+        expires_unix_s = now_unix_s() + (request.days or MAX_WRITE_TOKEN_DAYS) * DAY_S
         if issuer is not None and request.scope is not Scope.READ:
             if request.days is None:
                 expires_unix_s = issuer.expires_unix_s
             require_within_lifetime(expires_unix_s, issuer.expires_unix_s)
-        with closing(self._connect()) as database, database:
-            database.execute("BEGIN IMMEDIATE")
-            token_id = database.execute(
-                "INSERT INTO tokens (hash, name, scope, expires_unix_s) VALUES (?, ?, ?, ?)",
-                (_hash(secret), request.name, request.scope.value, expires_unix_s),
-            ).lastrowid
-            # A client can delay its request's body until after a revocation.
-            link = "INSERT INTO issuers SELECT ?, id FROM tokens WHERE id = ? AND NOT is_revoked"
-            if issuer is not None and not database.execute(link, (token_id, issuer.id)).rowcount:
-                raise UnauthenticatedError("your token has been revoked")
-        return NewToken(**self._read("SELECT * FROM tokens WHERE id = ?", token_id)[0], secret=secret)
+        row = TokenRow(hash_secret(secret), request.name, request.scope, expires_unix_s=expires_unix_s)
+        with self.database.write() as unit:
+            remove_expired(unit, TokenRow, now_unix_s())
+            if issuer is not None:
+                # A client can delay its request's body until after a revocation.
+                if (source := unit.get(TokenRow, issuer.id)) is None:
+                    raise UnauthenticatedError("your token has expired or was revoked")
+                row.issuers = LINEAGE.collect_issuers(unit, [source])
+            unit.add(row)
+        return NewToken(**dict(Token.model_validate(row)), secret=secret)
 
     def create_first_token(self) -> None:
         """Write a `policy` token to `FIRST_TOKEN_FILE`, unless the machine has ever had a token."""
-        if not self.list_tokens():
+        with self.database.read() as unit:
+            last_id = unit.scalar(text("SELECT max(seq) FROM sqlite_sequence"))
+        if not last_id:
             self._write_first_token()
 
     def reset_tokens(self, action: str) -> None:
         """Revoke all tokens, write a new one to `FIRST_TOKEN_FILE`, and audit the action that caused it."""
-        self._write("UPDATE tokens SET is_revoked = 1")
+        with self.database.write() as unit:
+            unit.execute(delete(TokenRow))
         self._write_first_token()
-        self.add_command_event(action)
+        self.audit_command(action)
 
     def authenticate(self, secret: str) -> Token | None:
-        """Return the token with this secret, unless it is unknown, expired or revoked."""
-        query = "SELECT * FROM tokens WHERE hash = ? AND expires_unix_s > ? AND NOT is_revoked"
-        return next((Token(**row) for row in self._read(query, _hash(secret), time.time())), None)
+        """Return the token with this secret, unless it is unknown, expired or revoked. Waits for no lock."""
+        with self.database.read() as unit:
+            row = unit.scalar(select(TokenRow).filter_by(secret_hash=hash_secret(secret)))
+        return Token.model_validate(row) if row and row.expires_unix_s > now_unix_s() else None
 
     def list_tokens(self) -> list[Token]:
-        """Return all tokens, oldest first."""
-        return [Token(**row) for row in self._read("SELECT * FROM tokens ORDER BY id")]
+        """Return the tokens that have not been revoked, oldest first."""
+        with self.database.read() as unit:
+            return [Token.model_validate(row) for row in unit.scalars(select(TokenRow).order_by(TokenRow.id))]
 
     def revoke_token(self, token_id: int) -> None:
         """Revoke a token and all that derive from it. Raises `NotFoundError` if it does not exist."""
-        if token_id not in (token.id for token in self.list_tokens()):
-            raise NotFoundError(f"there is no token {token_id}")
-        self._write(_REVOKE, token_id)
+        with self.database.write() as unit:
+            if (row := unit.get(TokenRow, token_id)) is None:
+                raise NotFoundError(f"there is no token {token_id}")
+            LINEAGE.revoke_derived(unit, row)
+            unit.delete(row)
 
-    def add_event(self, actor: str, action: str, outcome: str = "started") -> int:
-        """Append an event to the audit log, and return its id."""
-        statement = "INSERT INTO audit (time_unix_s, actor, action, outcome) VALUES (?, ?, ?, ?)"
-        return self._write(statement, int(time.time()), actor, action, outcome)
+    def audit(self, context: AuditContext, outcome: AuditOutcome, detail: str | None = None) -> int:
+        """Append a row to the audit log, and return its number."""
+        entry = context.entry(outcome, now_unix_s())
+        with self.database.write() as unit:
+            return unit[AuditLog].append(DetailRow.attach(unit, entry, detail)).number
 
-    def add_command_event(self, action: str) -> None:
-        """Append a completed action of the command line to the audit log."""
-        self.add_event("command line", action, "ok")
+    def audit_command(self, action: str) -> None:
+        """Append a completed action of the machine's own user to the audit log."""
+        self.audit(build_local_context(action), "done")
 
-    def set_detail(self, event_id: int, detail: str) -> None:
-        """Store the arguments of an audit event that its URL does not show."""
-        self._write("UPDATE audit SET detail = ? WHERE id = ?", detail, event_id)
+    def list_events(self, after: Key | None, limit: int) -> Page[AuditEvent]:
+        """Return one page of the audit log, oldest first."""
+        with self.database.read() as unit:
+            return unit.page(select(AuditLogRow), AuditLogRow.number, after, limit).map(
+                lambda row: AuditEvent.model_construct(**dict(row.to_row()), detail=_load_detail(unit, row))
+            )
 
-    def set_outcome(self, event_id: int, outcome: str) -> None:
-        """Store the outcome of an audit event."""
-        self._write("UPDATE audit SET outcome = ? WHERE id = ?", outcome, event_id)
-
-    def list_events(self) -> list[AuditEvent]:
-        """Return the audit log, oldest first."""
-        return [AuditEvent(**row) for row in self._read("SELECT * FROM audit ORDER BY id")]
+    def check_audit_log(self) -> AuditCheck:
+        """Find rows of the audit log that were edited, removed or reordered."""
+        with self.database.read() as unit:
+            rows = list(unit[AuditLog].rows(1, unit[AuditLog].last_number()))
+            details = {row.digest: row.text for row in unit.scalars(select(DetailRow))}
+        problems = [each.sentence for each in check_chain(rows)] + [
+            f"the detail of row {row.number} was edited or removed"
+            for row in rows
+            if row.body_digest and sha256_digest(details.get(row.body_digest, "").encode()) != row.body_digest
+        ]
+        return AuditCheck(rows=len(rows), last_hash=rows[-1].hash if rows else None, problems=problems)
 
     def save_job(self, job: Job) -> None:
         """Create or update a job. The outcome of a finished job also goes into the audit log."""
-        if job.state != "running":
-            self.set_outcome(job.id, job.error.code if job.error else "ok")
-        self._write("INSERT OR REPLACE INTO jobs VALUES (?, ?)", job.id, job.model_dump_json())
+        with self.database.write() as unit:
+            unit.merge(JobRow(job.id, job.model_dump_json()))
+            if job.state != "running" and (start := unit.get(AuditLogRow, job.id)):
+                entry = {name: getattr(start, name) for name in AuditEntry.model_fields}
+                entry |= (
+                    {"outcome": "refused", "reason": job.error.code} if job.error else {"outcome": "done"}
+                )
+                unit[AuditLog].append(AuditEntry(**entry | {"time_unix_s": now_unix_s()}))
 
     def get_job(self, job_id: int) -> Job:
         """Return a job. Raises `NotFoundError` if it does not exist."""
-        for row in self._read("SELECT job FROM jobs WHERE id = ?", job_id):
-            return Job.model_validate_json(row["job"])
-        raise NotFoundError(f"there is no job {job_id}")
+        with self.database.read() as unit:
+            if (row := unit.get(JobRow, job_id)) is None:
+                raise NotFoundError(f"there is no job {job_id}")
+        return Job.model_validate_json(row.job)
 
     def list_jobs(self) -> list[Job]:
         """Return all jobs, oldest first."""
-        return [Job.model_validate_json(row["job"]) for row in self._read("SELECT job FROM jobs ORDER BY id")]
+        with self.database.read() as unit:
+            return list(map(Job.model_validate_json, unit.scalars(select(JobRow.job).order_by(JobRow.id))))
 
     def _write_first_token(self) -> None:
         token = self.create_token(TokenRequest(name="operator", scope=Scope.POLICY))
         write_private(self.folder / FIRST_TOKEN_FILE, token.secret)
 
-    def _connect(self) -> sqlite3.Connection:
-        return sqlite3.connect(self.folder / DATABASE_FILE, timeout=_LOCK_TIMEOUT_S, isolation_level=None)
 
-    def _read(self, query: str, *parameters: object) -> list[sqlite3.Row]:
-        with closing(self._connect()) as database:
-            database.row_factory = sqlite3.Row
-            return database.execute(query, parameters).fetchall()
-
-    def _write(self, statement: str, *parameters: object) -> int:
-        with closing(self._connect()) as database:
-            return database.execute(statement, parameters).lastrowid or 0
+def now_unix_s() -> int:
+    """Return the current Unix time in whole seconds."""
+    return int(time.time())
 
 
-def _hash(secret: str) -> bytes:
-    return bytes.fromhex(hash_secret(secret))
+def _load_detail(unit: UnitOfWork, row: AuditLogRow) -> str | None:
+    return unit.scalar(select(DetailRow.text).filter_by(digest=row.body_digest))

@@ -4,9 +4,9 @@ from collections.abc import Collection
 
 from sqlalchemy import ColumnElement, delete, func, select
 
+from collegium.database.base import Address
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
-from orchestrator.database.base import Address
 
 
 class NameRepository(Repository):

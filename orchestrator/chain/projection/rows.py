@@ -9,8 +9,8 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, String, insert, select
 from sqlalchemy.orm import Session
 
+from collegium.database.base import collate_binary
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
-from orchestrator.database.base import collate_binary
 
 _ROWS_PER_BATCH = 500
 

@@ -5,8 +5,8 @@ from typing import Any
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
+from collegium.database.base import Base, DigestText, RowNumber
 from contracts.protocol.governance_actions import GovernanceActionFile
-from orchestrator.database.base import Base, DigestText, RowNumber
 
 
 class ActionRecord(Base):

@@ -5,9 +5,9 @@ from typing import Any
 from sqlalchemy import BigInteger, ForeignKey, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
+from collegium.access.credentials import DerivedRecord
+from collegium.database.base import Address, DigestText, Record, RowNumber
 from contracts.api.enrolment import EnrolmentStatus
-from orchestrator.database.base import Address, DigestText, Record, RowNumber
-from orchestrator.identity.tables import DerivedRecord
 
 
 class EnrolmentRecord(Record):

@@ -1,26 +1,16 @@
 """The API's rate limits. Each process enforces its share, so together they never exceed a limit.
 
 Authenticated callers are limited per account and never per address, because hundreds of hospitals may share
-one. Invalid tokens cannot be guessed right (they have 256 random bits) but cost work, so responses to an
-address that sends many are delayed.
+one.
 """
 
-import math
 import re
 from dataclasses import dataclass
 
-from collegium.web.addresses import normalize_address
-from collegium.web.errors import TooManyRequestsError
-from collegium.web.rate_limiter import RateLimiter
+from collegium.web.rate_limiter import AUTH_FAILURE_INTERVAL_S, AuthFailureLimiter, RateLimiter
 from contracts.api.identity import Role
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 from orchestrator.web.access.principal import ROLES, Principal
-
-AUTH_FAILURE_BURST = 60
-"""Failed authentications per address before responses are delayed."""
-AUTH_FAILURE_INTERVAL_S = 0.1
-MAX_AUTH_FAILURE_DELAY_S = 2.0
-"""Caps the delay for an honest client with an expired token that shares an attacker's address."""
 
 PRIVILEGED_RATE_FACTOR = 5
 """Admins and the coordinator act for all networks, and get this multiple of the rate limit."""
@@ -80,7 +70,7 @@ class Throttle:
         self._anonymous_signatures = _build_limiter(amount, window_s)
         """Shared by all unauthenticated clients, because RPC calls may cost money."""
         self._signatures_per_address = _build_limiter(max(1, amount // ANONYMOUS_SHARES), window_s)
-        self._refusals = RateLimiter(AUTH_FAILURE_BURST, limits.auth_failure_interval_s)
+        self._auth_failures = AuthFailureLimiter(limits.auth_failure_interval_s)
 
     def check_request(self, principal: Principal, operation: str | None = None) -> None:
         """Count a request against the caller's rate limit.
@@ -92,7 +82,7 @@ class Throttle:
         """
         if self._requests:
             account = principal.key if operation in REVOCATION_OPERATIONS else principal.account
-            _require(self._requests[principal.role].take(account))
+            self._requests[principal.role].require(account)
 
     def check_body(self, principal: Principal, size_bytes: int) -> None:
         """Count each 16 KiB of a request body as one more request against the caller's rate limit.
@@ -102,14 +92,11 @@ class Throttle:
         """
         if self._requests and size_bytes >= BODY_BYTES_PER_REQUEST:
             limiter = self._requests[principal.role]
-            _require(limiter.take(principal.account, cost=size_bytes // BODY_BYTES_PER_REQUEST))
+            limiter.require(principal.account, cost=size_bytes // BODY_BYTES_PER_REQUEST)
 
     def auth_failure_delay_s(self, address: str) -> float:
         """Count a failed authentication from an address, and return how long to delay the response."""
-        return min(
-            MAX_AUTH_FAILURE_DELAY_S,
-            self._refusals.take(normalize_address(address), MAX_AUTH_FAILURE_DELAY_S),
-        )
+        return self._auth_failures.delay_s(address)
 
     def check_contract_signature(self, account: str, anonymous_address: str | None = None) -> None:
         """Count an on-chain check of a wallet's signature (ERC-1271) against the rate limits for such checks.
@@ -121,10 +108,10 @@ class Throttle:
         Raises:
             TooManyRequestsError: A rate limit is exceeded.
         """
-        _require(self._contract_signatures.take(account))
+        self._contract_signatures.require(account)
         if anonymous_address is not None:
-            _require(self._signatures_per_address.take(anonymous_address))
-            _require(self._anonymous_signatures.take(_ALL))
+            self._signatures_per_address.require(anonymous_address)
+            self._anonymous_signatures.require(_ALL)
 
 
 def _by_role(amount: int, window_s: int) -> dict[Role, RateLimiter]:
@@ -135,8 +122,3 @@ def _by_role(amount: int, window_s: int) -> dict[Role, RateLimiter]:
 
 def _build_limiter(amount: int, window_s: int) -> RateLimiter:
     return RateLimiter(amount, window_s / amount)
-
-
-def _require(wait_s: float) -> None:
-    if wait_s > 0:
-        raise TooManyRequestsError("too many requests; wait before the next one", math.ceil(wait_s))

@@ -2,7 +2,9 @@
 
 import os
 import re
+import sqlite3
 import time
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -10,12 +12,16 @@ import pytest
 from fastapi.testclient import TestClient
 from pydantic import ValidationError
 
+from collegium.access.refusals import WINDOW_S
+from collegium.machine.api import routing
 from collegium.machine.api.app import MachineApi
 from collegium.machine.api.jobs import JobRunner
 from collegium.machine.api.store import ApiStore, Job, Scope, TokenRequest
 from collegium.machine.errors import ConflictError
 from collegium.system.api_settings import ApiSettings
+from collegium.web import rate_limiter
 from collegium.web.errors import UnauthenticatedError
+from collegium.web.tokens import hash_secret
 from deploy.node import api as node
 from tests.support.operator_api import authorize, open_client
 from tests.support.waiting import until
@@ -92,7 +98,7 @@ def test_token_works_until_it_expires_or_is_revoked(
     assert client.post("/v1/tokens", json={"name": "a", "scope": "operate", "days": 91}).status_code == 422
     token = client.post("/v1/tokens", json={"name": "a", "scope": "read", "days": 730}).json()
     headers = {"Authorization": f"Bearer {token['secret']}"}
-    assert token["secret"].encode() not in (ApiStore(file).folder / "api.sqlite").read_bytes()
+    assert not any(token["secret"].encode() in each.read_bytes() for each in ApiStore(file).folder.iterdir())
     with monkeypatch.context() as patch:
         patch.setattr(time, "time", partial(float, time.time() + 91 * 86_400))
         assert (client.get("/metrics").status_code, client.get("/metrics", headers=headers).status_code) == (
@@ -120,28 +126,107 @@ def test_a_token_that_is_revoked_during_its_request_creates_none(file: Path) -> 
     store.revoke_token((issuer := store.create_token(request)).id)
     with pytest.raises(UnauthenticatedError):
         store.create_token(request, issuer)
-    assert len(store.list_tokens()) == 1
+    assert store.list_tokens() == []
+    store.create_first_token()
+    assert store.list_tokens() == [], "a repeated `init` must not let anybody back in"
 
 
-def test_invalid_tokens_are_audited_without_flooding_the_log(client: TestClient, file: Path) -> None:
-    for number in range(30):
-        client.get(f"/v1/jobs/{number}", headers={"Authorization": "Bearer wrong"})
-    events = [(each.action, each.outcome) for each in ApiStore(file).list_events()]
-    assert events == [("GET /v1/jobs/{job_id}", UnauthenticatedError.code)] * 10
+def read_log(client: TestClient, *fields: str) -> list[tuple[object, ...]]:
+    return [tuple(row[name] for name in fields) for row in client.get("/v1/audit").json()["items"]]
 
 
-def test_audit_log_has_changes_and_refused_attempts(client: TestClient, file: Path) -> None:
-    client.put("/v1/pause", headers=authorize(file, Scope.READ))
+def test_refusals_are_audited_without_flooding_the_log(
+    client: TestClient, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader = authorize(file, Scope.READ)
+    with client:
+        for number in range(30):
+            stranger = TestClient(client.app, client=(f"192.0.2.{number}", 1))
+            stranger.get(f"/v1/jobs/{number}", headers={"Authorization": "Bearer wrong"})
+            client.delete(f"/v1/tokens/{number}", headers=reader)
+    assert read_log(client, "principal", "operation", "reason") == [
+        ("anonymous at 192.0.2.0", "GET /v1/jobs/{job_id}", "unauthenticated"),
+        ("token 2 (test)", "DELETE /v1/tokens/{token_id}", "not_allowed"),
+    ]
+    monkeypatch.setattr(time, "time", partial(float, time.time() + WINDOW_S))
+    with client:
+        pass
+    assert ["29" in str(reason) for reason in read_log(client, "reason")[2:]] == [True, True]
+
+
+def test_many_invalid_tokens_are_delayed_and_lock_nobody_out(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rate_limiter, "AUTH_FAILURE_BURST", 1)
+    client, start_s = open_client(hospital.API, file), time.monotonic()
+    assert {client.get("/v1/jobs", headers={"Authorization": "Bearer x"}).status_code for _ in range(6)} == {
+        401
+    }
+    assert time.monotonic() - start_s >= 5 * rate_limiter.AUTH_FAILURE_INTERVAL_S
+    assert client.get("/v1/jobs").is_success
+
+
+def test_each_token_has_a_rate_limit(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(routing, "MAX_REQUESTS_PER_MINUTE", 2)
+    client = open_client(hospital.API, file)
+    assert [client.get("/v1/jobs").status_code for _ in range(3)] == [200, 200, 429]
+    assert client.get("/v1/jobs", headers=authorize(file, Scope.OPERATE)).is_success
+
+
+def test_a_change_is_audited_before_and_after(client: TestClient) -> None:
     client.get("/v1/tokens")
     client.delete("/v1/tokens/2", headers={"Host": "x/forged?"})
     first = client.get("/v1/audit?limit=1").json()
     second = client.get("/v1/audit", params={"cursor": first["next_cursor"]}).json()
-    assert [
-        (each["actor"], each["action"], each["outcome"]) for each in first["items"] + second["items"]
-    ] == [
-        ("token 2 (test)", "PUT /v1/pause", "not_allowed"),
-        ("token 1 (test)", "DELETE /v1/tokens/2", "ok"),
-    ]
+    rows = first["items"] + second["items"]
+    assert {(row["principal"], row["operation"]) for row in rows} == {
+        ("token 1 (test)", "DELETE /v1/tokens/2")
+    }
+    assert [(row["outcome"], row["reason"]) for row in rows] == [("started", None), ("refused", "not_found")]
+
+
+@pytest.mark.parametrize(
+    "tampering",
+    [
+        "UPDATE audit_log SET principal = 'other' WHERE number = 1",
+        "DELETE FROM audit_log WHERE number = 1",
+        "UPDATE audit_details SET text = '{}'",
+    ],
+)
+def test_tampering_with_the_audit_log_is_found(client: TestClient, file: Path, tampering: str) -> None:
+    client.post("/v1/tokens", json={"name": "guest", "scope": "read"})
+    assert "guest" in str(read_log(client, "detail"))
+    assert client.get("/v1/audit/check").json()["problems"] == []
+    with closing(sqlite3.connect(file.with_name("api") / "api.sqlite")) as database, database:
+        database.execute(tampering)
+    assert len(client.get("/v1/audit/check").json()["problems"]) == 1
+
+
+def test_an_old_database_keeps_its_log_and_gets_the_rules_for_tokens(file: Path) -> None:
+    file.with_name("api").mkdir()
+    day = int(time.time()) + 86_400
+    # id, issuer, expiry, is_revoked
+    old = [(1, None, day, 0), (2, 1, 2 * day, 0), (3, 1, day, 1), (4, 3, day, 0), (5, 4, day, 0)]
+    with closing(sqlite3.connect(file.with_name("api") / "api.sqlite")) as database, database:
+        database.executescript(
+            "CREATE TABLE tokens (id INTEGER PRIMARY KEY, hash, name, scope, expires_unix_s, is_revoked);"
+            "CREATE TABLE audit (id INTEGER PRIMARY KEY, time_unix_s, actor, action, outcome, detail);"
+            "CREATE TABLE jobs (id INTEGER PRIMARY KEY, job TEXT);"
+        )
+        for number, issuer, *state in old:
+            row = (number, bytes.fromhex(hash_secret(str(number))), *state)
+            database.execute("INSERT INTO tokens VALUES (?, ?, 'a', 'policy', ?, ?)", row)
+            if issuer:
+                row = (f"token {issuer} (a)", f'{{"id": {number}}}')
+                database.execute("INSERT INTO audit VALUES (NULL, 1, ?, 'POST /v1/tokens', 'ok', ?)", row)
+    store = ApiStore(file)
+    assert [(each.id, each.expires_unix_s) for each in store.list_tokens()] == [(1, day), (2, day)]
+    assert store.authenticate("2") is not None
+    assert [each.detail for each in store.list_events(None, 1).items] == ['{"id": 2}']
+    assert (store.check_audit_log().rows, store.check_audit_log().problems) == (4, [])
+    store.revoke_token(1)
+    assert store.authenticate("2") is None
+    assert store.create_token(TokenRequest(name="new", scope=Scope.READ)).id == 6
 
 
 def test_docs_load_everything_from_the_machine(client: TestClient) -> None:

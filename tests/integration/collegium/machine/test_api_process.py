@@ -58,7 +58,10 @@ def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> No
             assert not leftover.exists()
             with ExitStack() as silent:
                 connect = partial(socket.create_connection, ("127.0.0.1", port), timeout=60)
+                other_address = silent.enter_context(connect(source_address=("127.0.0.2", 0)))
                 before_handshake = [silent.enter_context(connect()) for _ in range(MAX_HANDSHAKES + 20)]
+                select.select(before_handshake, [], [], 60)
+                tls.wrap_socket(other_address, server_hostname="localhost").close()
                 for _ in range(250):
                     silent.enter_context(tls.wrap_socket(connect(), server_hostname="localhost"))
                 closed, _, _ = select.select(before_handshake, [], [], 0)

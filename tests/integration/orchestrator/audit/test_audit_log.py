@@ -14,17 +14,17 @@ from fastapi.testclient import TestClient
 from sqlalchemy import delete
 from sqlalchemy.exc import IntegrityError
 
+from collegium.access.audit_log import AuditLog, AuditLogRow
+from collegium.access.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_repeat_summaries
 from collegium.web.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
+from collegium.web.errors import DatabaseUnavailableError
 from collegium.web.pagination import Paging, derive_list_id
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_repeat_summaries
 from orchestrator.audit.service import mask_digest
-from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import Database, UnitOfWork, connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -260,7 +260,7 @@ def test_change_and_its_audit_row_are_atomic(rig: Rig, monkeypatch: pytest.Monke
         raise DatabaseUnavailableError("the disk is full")
 
     with monkeypatch.context() as patched:
-        patched.setattr(AuditRepository, "append", fail)
+        patched.setattr(AuditLog, "append", fail)
         network = NETWORKS[1]
         body = {"node": network.address, "signer": network.address, "group": 2, "name": network.name}
         assert rig.admin.post("/v1/nodes", json=body).status_code == 503
@@ -282,7 +282,7 @@ def read_rows(rig: Rig) -> list[tuple[str, int | None, str | None]]:
 
 def test_unauthenticated_clients_cannot_fill_the_disk(rig: Rig) -> None:
     now_s = [0.0]
-    refusals = RefusalLog(rig.database, rig.clock, lambda: now_s[0])
+    refusals = RefusalLog(rig.database, rig.clock.now_unix_s, lambda: now_s[0])
     for number in range(1, 2_001):
         refusals.record(attempt(task=number))
         now_s[0] += 0.01
@@ -298,7 +298,7 @@ def test_unauthenticated_clients_cannot_fill_the_disk(rig: Rig) -> None:
 
 
 def test_distinct_refusals_of_a_caller_are_logged_up_to_a_limit(rig: Rig) -> None:
-    refusals = RefusalLog(rig.database, rig.clock)
+    refusals = RefusalLog(rig.database, rig.clock.now_unix_s)
     for _ in range(3):
         for task in range(1, MAX_DISTINCT_REFUSALS + 6):
             refusals.record(attempt("aurora", task, "not_found"))
@@ -351,7 +351,7 @@ def test_varied_refusals_do_not_block_writers(rig: Rig) -> None:
             writes += 1
             return rig.database.write()
 
-    refusals = RefusalLog(cast(Database, CountingDatabase()), rig.clock, lambda: 0.0)
+    refusals = RefusalLog(cast(Database, CountingDatabase()), rig.clock.now_unix_s, lambda: 0.0)
     for task in range(1, 5 * MAX_DISTINCT_REFUSALS):
         refusals.record(attempt("aurora", task))
     assert writes <= MAX_DISTINCT_REFUSALS + 1
@@ -360,7 +360,7 @@ def test_varied_refusals_do_not_block_writers(rig: Rig) -> None:
 def test_refusal_is_logged_at_once_after_an_old_burst(rig: Rig) -> None:
     """Regression: of two simultaneous refusals, the second was only written with the next refusal."""
     passed_s = [0.0]
-    refusals = RefusalLog(rig.database, rig.clock, monotonic_s=lambda: passed_s[0])
+    refusals = RefusalLog(rig.database, rig.clock.now_unix_s, monotonic_s=lambda: passed_s[0])
     tasks = range(1, MAX_DISTINCT_REFUSALS + 3)
     for task in tasks:
         if task == MAX_DISTINCT_REFUSALS + 1:

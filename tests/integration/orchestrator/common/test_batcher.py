@@ -6,8 +6,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
+from collegium.web.errors import DatabaseUnavailableError
 from orchestrator.common.batcher import Batcher
-from orchestrator.common.errors import DatabaseUnavailableError
 from tests.support.waiting import DEADLINE_S, until
 
 

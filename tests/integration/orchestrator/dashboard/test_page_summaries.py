@@ -10,6 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 from sqlalchemy import delete, update
 
+from collegium.access.audit_log import AuditLogRow
 from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
 from contracts.api.lineage import hash_aggregate_inputs
@@ -22,7 +23,6 @@ from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository

@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine, text
 
+from collegium.database.engine import open_engine
+from collegium.database.postgresql_timeout import TimeoutConnection
 from collegium.system.retry import call_with_retry
 from collegium.web.audit_context import build_local_context
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.audit.integrity import check_log
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database
-from orchestrator.database.engine import open_engine
-from orchestrator.database.postgresql_timeout import TimeoutConnection
 from orchestrator.migrations.migrate import migrate
 from tests.support.databases import PostgresqlDatabases
 from tests.support.postgresql import SUPERUSER, PostgresqlServer

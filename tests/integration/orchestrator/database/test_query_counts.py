@@ -8,12 +8,12 @@ import pytest
 from sqlalchemy import text, update
 from sqlalchemy.orm import Session
 
+from collegium.database.engine import open_engine, with_write_lock
 from contracts.digests import sha256_digest
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState, build_key
 from orchestrator.chain.projection.tables import DOCUMENTS
-from orchestrator.database.engine import open_engine, with_write_lock
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.postgresql_pool import DatabasePool

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from collegium.web.errors import ConflictError
+from collegium.database import engine, unit_of_work
+from collegium.database.engine import open_engine, with_write_lock
+from collegium.web.errors import ConflictError, DatabaseUnavailableError
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, RequestRound
@@ -21,9 +23,7 @@ from orchestrator.chain.projection.state import (
     TaskState,
     TreasuryState,
 )
-from orchestrator.common.errors import DatabaseUnavailableError
-from orchestrator.database import SqlDatabase, connect_database, engine, unit_of_work
-from orchestrator.database.engine import open_engine, with_write_lock
+from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from tests.support.databases import Databases, SqliteDatabases

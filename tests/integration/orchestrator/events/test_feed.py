@@ -10,9 +10,8 @@ from typing import TypeVar
 
 import pytest
 
-from collegium.web.errors import TooManyRequestsError, UnavailableError
+from collegium.web.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
 from collegium.web.rate_limiter import RateLimiter
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed

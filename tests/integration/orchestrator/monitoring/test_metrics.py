@@ -17,11 +17,11 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from sqlalchemy import delete
 
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.tables import EndpointHealth
-from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.monitoring.metrics import HubCollector
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig

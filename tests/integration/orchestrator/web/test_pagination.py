@@ -85,7 +85,11 @@ def add_one_of_each(unit: UnitOfWork, number: int) -> None:
     unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 0.5))
     unit.add(PolicyVersion(address(1), number, DIGEST, "{}", 1))
     unit[AuditRepository].append(AuditEntry(**AUDITED, task=number))
-    unit.add(TokenRecord(f"hash {number}", f"token {number}", "auditor", None, None, 1 << 40, 1, "test"))
+    unit.add(
+        TokenRecord(
+            f"hash {number}", f"token {number}", "auditor", None, None, 1, "test", expires_unix_s=1 << 40
+        )
+    )
     unit.add(Subscription(f"https://hooks.example.org/{number}", [], b"salt", 0, 1))
     add_enrolment(unit, number)
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.web import body_limits
+from collegium.web import body_limits, rate_limiter
 from collegium.web.addresses import normalize_address
 from collegium.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES, BODY_LIMIT_BYTES
 from collegium.web.errors import TooManyRequestsError
@@ -135,10 +135,10 @@ def test_valid_token_is_never_throttled_for_others_invalid_tokens(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hundreds of hospitals may share an address with a client that sends invalid tokens."""
-    monkeypatch.setattr(throttles, "MAX_AUTH_FAILURE_DELAY_S", 0.01)
+    monkeypatch.setattr(rate_limiter, "MAX_AUTH_FAILURE_DELAY_S", 0.01)
     client = make_client(rig, replace(Limits(), auth_failure_interval_s=0.001))
     good = {"Authorization": rig.auditor.headers["Authorization"]}
-    for number in range(3 * throttles.AUTH_FAILURE_BURST):
+    for number in range(3 * rate_limiter.AUTH_FAILURE_BURST):
         headers = {} if number % 2 else {"Authorization": f"Bearer collegium_{number}"}
         assert client.get("/v1/tasks", headers=headers).status_code == 401
     assert client.get("/v1/tasks", headers=good).status_code == 200
@@ -146,9 +146,11 @@ def test_valid_token_is_never_throttled_for_others_invalid_tokens(
 
 def test_responses_to_repeated_invalid_tokens_are_delayed_up_to_a_limit() -> None:
     throttle = Throttle(Limits())
-    waits_s = [throttle.auth_failure_delay_s("192.0.2.1") for _ in range(10 * throttles.AUTH_FAILURE_BURST)]
-    assert set(waits_s[: throttles.AUTH_FAILURE_BURST]) == {0.0}
-    assert 0 < waits_s[throttles.AUTH_FAILURE_BURST] < waits_s[-1] == throttles.MAX_AUTH_FAILURE_DELAY_S
+    waits_s = [
+        throttle.auth_failure_delay_s("192.0.2.1") for _ in range(10 * rate_limiter.AUTH_FAILURE_BURST)
+    ]
+    assert set(waits_s[: rate_limiter.AUTH_FAILURE_BURST]) == {0.0}
+    assert 0 < waits_s[rate_limiter.AUTH_FAILURE_BURST] < waits_s[-1] == rate_limiter.MAX_AUTH_FAILURE_DELAY_S
     assert throttle.auth_failure_delay_s("192.0.2.2") == 0.0
 
 

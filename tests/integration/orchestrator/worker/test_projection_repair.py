@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+from collegium.database.engine import open_engine
 from collegium.web.errors import ConflictError
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.database import SqlDatabase
-from orchestrator.database.engine import open_engine
 from orchestrator.database.lease import LeaseLostError, WorkerLease
 from orchestrator.events.queries import StreamRepository
 from orchestrator.worker.projection_repair import ProjectionRepair, Replica

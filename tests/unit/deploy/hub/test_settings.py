@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from collegium.database.engine import open_engine
 from contracts.errors import ProtocolError
 from deploy.hub.settings_file import initial_settings, render_settings_file, render_settings_page
 from deploy.hub.units import render_units
 from orchestrator.common.settings_file import DEFAULT_FILE
-from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings, SettingsError, build_settings, load_settings
 from tests.support.paths import REPOSITORY
 from tests.support.programs import require_program

@@ -16,13 +16,11 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import select
 
-from collegium.web.audit_context import AuditContext
+from collegium.access.audit_log import AuditLog, RefusalCount
+from collegium.database.unit_of_work import Database, UnitOfWork
+from collegium.web.audit_context import ANONYMOUS, AuditContext
 from collegium.web.errors import ApiError
 from contracts.audit.log import AuditEntry
-from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import RefusalCount
-from orchestrator.common.clock import Clock
-from orchestrator.database import Database, UnitOfWork
 
 logger = logging.getLogger(__name__)
 
@@ -52,7 +50,7 @@ class RefusalLog:
     """Buffers one process's refusals and writes them in batches. Thread-safe."""
 
     database: Database
-    clock: Clock
+    now_unix_s: Callable[[], int]
     monotonic_s: Callable[[], float] = time.monotonic
     _waiting: dict[str, _Waiting] = field(default_factory=dict)
     """Keyed by kind. Kinds that were written recently stay here with a count of 0."""
@@ -64,15 +62,21 @@ class RefusalLog:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def record(self, context: AuditContext) -> None:
-        """Record a refused request for the audit log, coalescing repeats.
+        """Buffer a refused request, and write the buffer if that is due."""
+        if self.buffer(context):
+            self.flush()
 
-        The first refusal of a kind (same caller, operation, reason and subject) is written at once, up to a
-        limit per account. Others are buffered and written at most once a second. Refusals of unauthenticated
-        clients are not distinguished by task, round or node.
+    def buffer(self, context: AuditContext) -> bool:
+        """Remember a refused request without touching the database, and return whether `flush` is due.
+
+        It is due for the first refusal of a kind (same caller, operation, reason and subject), up to a limit
+        per account, and otherwise once a second. Refusals of unauthenticated clients are not distinguished by
+        name, task, round or node.
         """
-        entry = context.entry("refused", self.clock.now_unix_s())
-        shared = without_subject(entry) if context.is_anonymous else entry
-        account = entry.principal if context.is_anonymous else context.account
+        entry = context.entry("refused", self.now_unix_s())
+        shared, account = entry, context.account
+        if context.is_anonymous:
+            shared, account = without_subject(entry).model_copy(update={"principal": ANONYMOUS}), ANONYMOUS
         kind = hash_refusal_kind(shared)
         with self._lock:
             known = self._waiting.get(kind)
@@ -82,9 +86,7 @@ class RefusalLog:
                 self._waiting[kind] = replace(known, count=known.count + 1)
             self._kinds[account] += known is None
             is_urgent = known is None and self._kinds[account] <= MAX_DISTINCT_REFUSALS
-            if not is_urgent and self.monotonic_s() < self._write_again_s:
-                return
-        self.flush()
+            return is_urgent or self.monotonic_s() >= self._write_again_s
 
     def flush(self) -> None:
         """Write the buffered refused requests to the database, as audit rows or as counts of repeats.
@@ -106,7 +108,7 @@ class RefusalLog:
         try:
             with self.database.write() as unit:
                 for each in due:
-                    _count(unit, each, self.clock.now_unix_s())
+                    _count(unit, each, self.now_unix_s())
         except ApiError as error:
             operations = ", ".join(sorted({each.entry.operation for each in due}))
             logger.error("a refusal of %s is not in the audit log: %s", operations, error)
@@ -129,7 +131,7 @@ def write_repeat_summaries(database: Database, now_unix_s: int) -> None:
                 first = AuditEntry.model_validate(counted.entry)
                 reason = f"{first.reason}, {counted.more} more times"
                 summary = {"time_unix_s": now_unix_s, "reason": reason, "body_digest": None}
-                unit[AuditRepository].append(first.model_copy(update=summary))
+                unit[AuditLog].append(first.model_copy(update=summary))
 
 
 def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
@@ -139,7 +141,7 @@ def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
         shared = without_subject(shared).model_copy(update={"principal": account})
         counted = unit.get(RefusalCount, kind := hash_refusal_kind(shared))
     if counted is None:
-        unit[AuditRepository].append(refused.entry)
+        unit[AuditLog].append(refused.entry)
         unit.add(RefusalCount(kind, account, shared.model_dump(), refused.count - 1, now_unix_s))
     else:
         counted.more += refused.count

@@ -1,14 +1,11 @@
-"""Base classes and column types for all tables. Each feature defines its own in a `tables.py`.
+"""Base classes and column types for all tables. Each feature of the hub defines its own in a `tables.py`.
 
 Token amounts exceed 64 bits and are stored as decimal text. Times are Unix seconds.
 """
 
-from functools import cache
-from importlib import import_module
-from pathlib import Path
 from typing import Any, ClassVar
 
-from sqlalchemy import JSON, BigInteger, ColumnElement, Dialect, Integer, MetaData, String, collate
+from sqlalchemy import JSON, BigInteger, ColumnElement, Dialect, Integer, String, collate
 from sqlalchemy.orm import DeclarativeBase, InstrumentedAttribute, MappedAsDataclass, Session
 from sqlalchemy.types import TypeDecorator
 
@@ -46,15 +43,6 @@ class Record(MappedAsDataclass, Base):
     """Base of tables whose rows are used as dataclasses. Changes are saved only in a write transaction."""
 
     __abstract__ = True
-
-
-@cache
-def all_tables() -> MetaData:
-    """Import every `tables.py` of the hub and return the combined metadata."""
-    package = Path(__file__).parents[1]
-    for file in (*package.glob("*/tables.py"), *package.glob("*/*/tables.py")):
-        import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
-    return Base.metadata
 
 
 def collate_binary(

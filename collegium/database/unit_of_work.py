@@ -10,16 +10,15 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
-from sqlalchemy import ColumnElement, CursorResult, Engine, Select, event, func, select
+from sqlalchemy import URL, ColumnElement, CursorResult, Engine, Select, event, func, select
 from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.exc import TimeoutError as NoConnectionFree
 from sqlalchemy.orm import InstrumentedAttribute, ORMExecuteState, Session, UOWTransaction
 
-from collegium.web.errors import ConflictError
+from collegium.database.base import Base
+from collegium.database.engine import LOCK_POLL_S, LOCK_TIMEOUT_S, open_engine, with_write_lock
+from collegium.web.errors import ConflictError, DatabaseUnavailableError
 from collegium.web.keyset import Key, Page
-from orchestrator.common.errors import DatabaseUnavailableError
-from orchestrator.database.base import Base
-from orchestrator.database.engine import LOCK_POLL_S, LOCK_TIMEOUT_S, open_engine, with_write_lock
 
 _NOT_MIGRATED = ("42P01", "42703")
 """PostgreSQL's codes for a missing table and column. SQLite raises `OperationalError` for both."""
@@ -177,7 +176,7 @@ class SqlDatabase:
             self._write_lock.release()
 
 
-def connect_database(database_url: str) -> SqlDatabase:
+def connect_database(database_url: str | URL) -> SqlDatabase:
     """Connect to the database at a SQLAlchemy URL. The folder of a SQLite file is created if needed."""
     return SqlDatabase(open_engine(database_url))
 

@@ -39,7 +39,7 @@ _BEGIN_TO_WRITE = (
 )
 
 
-def open_engine(database_url: str, *, no_timeout: bool = False) -> Engine:
+def open_engine(database_url: str | URL, *, no_timeout: bool = False) -> Engine:
     """Create an engine for a database. The folder of a SQLite file is created if needed.
 
     Args:
@@ -88,7 +88,7 @@ def _connect_with_deadline(
     _dialect: Dialect, _record: Any, arguments: Sequence[Any], options: Mapping[str, Any]
 ) -> object:
     # Imported here, because SQLite installations may not have psycopg.
-    from orchestrator.database.postgresql_timeout import TimeoutConnection
+    from collegium.database.postgresql_timeout import TimeoutConnection
 
     return TimeoutConnection.connect(*arguments, **options)
 

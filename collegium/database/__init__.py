@@ -1,0 +1,1 @@
+"""SQLAlchemy engines and transactions for SQLite and PostgreSQL, which all REST APIs use."""
