@@ -1,4 +1,4 @@
-"""The backup file of a node or a hospital: a ZIP archive with a manifest.
+"""The backup file of a node or a hospital: a ZIP archive with a manifest, which `encryption` wraps.
 
 Files in the machine's folder are stored under `home/`, and restored relative to the new folder. Files that
 the settings place elsewhere are stored under `external/`, and restored to their absolute paths.

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
 import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, bad_input
+from collegium.machine import encryption
+from collegium.machine.encryption import IdentityOption, RecipientOption
 from collegium.machine.errors import ConflictError, translate_errors
 from collegium.machine.token_cli import ConfigOption
 
@@ -65,27 +67,33 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
     def load() -> _Maintenance:
         return import_module(module)
 
+    app.result_command("backup-key")(encryption.create_backup_key)
+
     @app.result_command("backup")
     def backup(
-        out: Annotated[Path, typer.Option(help="The ZIP file to create.")], config: ConfigOption = None
+        out: Annotated[Path, typer.Option(help="The file to create: a ZIP archive, encrypted with age.")],
+        recipient: RecipientOption = None,
+        config: ConfigOption = None,
     ) -> CommandResult:
         """Back up the settings, keys and logs that a new machine would need. The service may keep running."""
-        from collegium.system.files import atomic_writer
         from collegium.system.privileges import create_folders
         from collegium.system.settings_file import find_settings
 
-        file = find_settings(machine, config)
+        file, recipients = find_settings(machine, config), encryption.parse_recipients(recipient)
         if out.exists():
             raise bad_input(f"{out} exists: choose a new file")
         create_folders(out.absolute().parent)
-        with atomic_writer(out, is_private=True, overwrite=False) as opened:
-            notices = load().back_up(file, opened)
-        lines = [f"The backup is {out}. It holds private keys and is not encrypted.", *notices]
+        with _open_memory_file() as archive:
+            notices = load().back_up(file, archive)
+            archive.seek(0)
+            encryption.encrypt(encryption.read_chunks(archive), out, recipients)
+        lines = [f"The backup is {out}. Only a recipient's private key can restore it.", *notices]
         return CommandResult({"file": str(out), "notices": notices}, "\n".join(lines))
 
     @app.result_command("restore")
     def restore(
         file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
+        identity: IdentityOption = None,
         folder: FolderOption = None,
         user: UserOption = None,
     ) -> CommandResult:
@@ -93,9 +101,14 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         from collegium.system.privileges import resolve_folder
         from collegium.system.settings_file import default_folder
 
-        with file.open("rb", buffering=0) as opened:
-            home = resolve_folder(folder or default_folder(machine))
-            notices = _restore(machine, load(), opened, home, user)
+        home, notices = resolve_folder(folder or default_folder(machine)), []
+        with _open_memory_file() as archive:
+            if encryption.is_encrypted(file):
+                encryption.decrypt(file, archive.write, encryption.read_identities(identity))
+            else:
+                archive.write(file.read_bytes())
+                notices.append(f"{file} {encryption.UNENCRYPTED_NOTICE}.")
+            notices += _restore(machine, load(), archive, home, user)
         return CommandResult({"folder": str(home), "notices": notices}, "\n".join(notices))
 
     @app.result_command("upgrade")
@@ -109,6 +122,11 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         return CommandResult({"version": collegium.__version__, "notices": notices}, "\n".join(lines))
 
     return app
+
+
+def _open_memory_file() -> BinaryIO:
+    """Open a file that has no place on disk. Unbuffered, because a forked process shares its position."""
+    return open(os.memfd_create("backup"), "w+b", buffering=0)
 
 
 def _upgrade(machine: "Machine", steps: _Maintenance, file: Path) -> list[str]:

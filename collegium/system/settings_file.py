@@ -115,14 +115,19 @@ def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
                 raise InvalidSettingsError(f"{file}, {name}: {error}") from error
 
 
-def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
+def read_values(path: Path, names: Collection[str], text: str | None = None) -> dict[str, Any]:
     """Read a TOML settings file into a dict without validating the values; every key must be in ``names``.
+
+    Args:
+        path: The file.
+        names: The known settings.
+        text: The file's content, if the caller has read it already.
 
     Raises:
         InvalidSettingsError: The file is unreadable, is not TOML or has an unknown key, or this process is
             root and another user could modify the file.
     """
-    values = _load_toml(path)
+    values = _load_toml(path, text)
     for name in values:
         require_known(name, names, str(path))
     return values
@@ -224,10 +229,10 @@ def render_reference(model: type[BaseModel]) -> str:
     return "\n".join(rows) + "\n"
 
 
-def _load_toml(path: Path) -> dict[str, Any]:
+def _load_toml(path: Path, text: str | None = None) -> dict[str, Any]:
     try:
         require_root_only(path, may_be_new=False)
-        return tomllib.loads(read_text(path))
+        return tomllib.loads(read_text(path) if text is None else text)
     except UnsafePathError as error:
         raise InvalidSettingsError(str(error)) from error
     except OSError as error:

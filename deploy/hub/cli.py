@@ -17,6 +17,13 @@ from collegium.cli.output import (
     exit_with_checks,
     print_status,
 )
+from collegium.machine.encryption import (
+    IdentityOption,
+    RecipientOption,
+    create_backup_key,
+    parse_recipients,
+    read_identities,
+)
 from collegium.system.privileges import acting_as
 from deploy.hub.components import Component, exec_component, listen_addresses, supervise_components
 from deploy.hub.errors import translate_errors
@@ -194,13 +201,17 @@ def start(
     supervise_components()
 
 
+app.result_command("backup-key")(create_backup_key)
+
+
 @app.result_command("backup")
 def backup(
     out: Annotated[Path | None, typer.Option(help="New folder for the database and artifacts.")] = None,
     keys_out: Annotated[Path | None, typer.Option(help="New folder for the keys and hub.toml.")] = None,
+    recipient: RecipientOption = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Back up the hub; it may keep running. Store the keys separately from the data."""
+    """Back up the hub into folders of files that are encrypted with age. The hub may keep running."""
     from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
 
     settings, config = _load_hub()
@@ -209,13 +220,13 @@ def backup(
         raise bad_input("give --out, --keys-out or both; neither folder may contain the other", "bad_usage")
     for folder in folders:
         require_new_folder(folder)
-    lines, saved = [], None
+    lines, saved, recipients = [], None, parse_recipients(recipient)
     if out is not None:
-        saved = back_up_data(settings, out.absolute())
+        saved = back_up_data(settings, out.absolute(), recipients)
         lines.append(f"the database and {len(saved.artifacts)} artifacts are in {out}")
     if keys_out is not None:
-        back_up_keys(settings, config, keys_out.absolute())
-        lines.append(f"the keys and hub.toml are in {keys_out}, not encrypted: store them securely")
+        back_up_keys(settings, config, keys_out.absolute(), recipients)
+        lines.append(f"the keys and hub.toml are in {keys_out}")
     with acting_as(find_service_user(settings)):
         audit_local_operation(settings, "backup_keys" if keys_out else "backup")
     if saved is not None and saved.damaged:
@@ -233,6 +244,7 @@ def restore(
     keys: Annotated[
         Path | None, typer.Option(help="Folder created by `backup --keys-out`; needed on a new machine.")
     ] = None,
+    identity: IdentityOption = None,
     replace: Annotated[
         bool, typer.Option("--replace", help="Overwrite a database that is not empty.")
     ] = False,
@@ -241,7 +253,8 @@ def restore(
     """Restore a stopped hub from a backup, and bring it up to date with the chain."""
     from deploy.hub.restore import restore as run
 
-    created = _report_steps(run(_target_config(), folder.absolute(), keys, may_replace=replace))
+    identities = read_identities(identity)
+    created = _report_steps(run(_target_config(), folder.absolute(), keys, identities, may_replace=replace))
     return CommandResult(
         {"created": created}, "Next: `collegium hub doctor`, start the hub, and issue new API tokens"
     )
@@ -252,12 +265,16 @@ def upgrade(
     backup_out: Annotated[
         Path | None, typer.Option(help="New folder for the backup. Default: in state_folder.")
     ] = None,
+    recipient: RecipientOption = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """After installing a new version: back up and migrate the database, and regenerate service files."""
+    """After installing a new version: back up and migrate the database, and regenerate service files.
+
+    Without --recipient it makes no backup, and refuses if the database needs a migration.
+    """
     from deploy.hub.upgrade import upgrade as run
 
-    created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute()))
+    created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute(), recipient))
     return CommandResult(
         {"created": created}, "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub"
     )

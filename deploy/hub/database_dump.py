@@ -4,16 +4,18 @@ import os
 import shutil
 import sqlite3
 import subprocess
-from contextlib import closing
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from functools import partial
-from pathlib import Path
-from typing import BinaryIO
+from io import BufferedRandom
+from typing import IO
 
 from sqlalchemy import MetaData, make_url
 
 from collegium.cli.output import CommandError
 from collegium.database.engine import open_engine
-from collegium.system.files import atomic_writer
+from collegium.system.files import PARTIAL_PREFIX, atomic_writer
 from collegium.system.privileges import acting_as
 from deploy.hub.folders import sqlite_file
 from orchestrator.cli.system_users import become, find_service_user
@@ -27,47 +29,51 @@ def dump_file_name(settings: Settings) -> str:
     return "database.pgdump" if sqlite_file(settings) is None else "database.sqlite3"
 
 
-def dump_database(settings: Settings, dump: Path) -> None:
-    """Write a snapshot of the database to ``dump``; the hub may keep running.
+@contextmanager
+def dump_database(settings: Settings) -> Iterator[BufferedRandom]:
+    """Yield a snapshot of the database, in a temporary file without a name. The hub may keep running.
 
     Raises:
         CommandError: The dump failed, or ``pg_dump`` is missing.
     """
-    if (file := sqlite_file(settings)) is None:
-        with atomic_writer(dump, is_private=True) as output:
-            _run_postgresql_tool(settings, "pg_dump", "--format=custom", stdout=output)
-        return
-    try:
-        with closing(sqlite3.connect(dump)) as target:
-            # No journal: the hub's user writes to the open dump, but cannot create files in root's folder.
-            target.execute("PRAGMA journal_mode = OFF")
-            with acting_as(find_service_user(settings)), closing(sqlite3.connect(file)) as source:
-                source.backup(target)
-            # Leave a single self-contained file, without a write-ahead log.
-            target.execute("PRAGMA journal_mode = DELETE")
-    except sqlite3.Error as error:
-        raise CommandError(f"{file} cannot be copied to {dump}: {error}") from error
+    descriptor, name = tempfile.mkstemp(prefix=PARTIAL_PREFIX, dir=settings.state_folder)
+    with open(descriptor, "r+b") as dump:
+        try:
+            with closing(sqlite3.connect(name)) as target:
+                # No journal: SQLite would need the file's name for it.
+                target.execute("PRAGMA journal_mode = OFF")
+                # While it is still empty, so that a killed process leaves no plaintext behind.
+                os.unlink(name)
+                if (file := sqlite_file(settings)) is None:
+                    _run_postgresql_tool(settings, "pg_dump", "--format=custom", stdout=dump)
+                else:
+                    with acting_as(find_service_user(settings)), closing(sqlite3.connect(file)) as source:
+                        source.backup(target)
+        except sqlite3.Error as error:
+            raise CommandError(
+                f"the database cannot be copied to {settings.state_folder}: {error}"
+            ) from error
+        dump.seek(0)
+        yield dump
 
 
-def restore_database(settings: Settings, dump: Path) -> None:
+def restore_database(settings: Settings, dump: IO[bytes]) -> None:
     """Replace the database's entire contents with ``dump``.
 
     Raises:
         CommandError: ``pg_restore`` failed or is missing.
     """
-    file = sqlite_file(settings)
-    with dump.open("rb") as source:
-        if file is None:
-            _run_postgresql_tool(settings, "pg_restore", "--version", stdout=None)
-            _drop_tables(settings)
-            _run_postgresql_tool(
-                settings, "pg_restore", "--single-transaction", "--no-owner", "--no-acl", stdin=source
-            )
-            return
-        with acting_as(find_service_user(settings)), atomic_writer(file, is_private=True) as target:
-            shutil.copyfileobj(source, target)
-            for suffix in ("-wal", "-shm"):
-                file.with_name(file.name + suffix).unlink(missing_ok=True)
+    if (file := sqlite_file(settings)) is None:
+        _run_postgresql_tool(settings, "pg_restore", "--version", stdout=None)
+        _drop_tables(settings)
+        _run_postgresql_tool(
+            settings, "pg_restore", "--single-transaction", "--no-owner", "--no-acl", stdin=dump
+        )
+        return
+    with acting_as(find_service_user(settings)), atomic_writer(file, is_private=True) as target:
+        shutil.copyfileobj(dump, target)
+        for suffix in ("-wal", "-shm"):
+            file.with_name(file.name + suffix).unlink(missing_ok=True)
 
 
 def _drop_tables(settings: Settings) -> None:
@@ -85,8 +91,8 @@ def _run_postgresql_tool(
     settings: Settings,
     program: str,
     *options: str,
-    stdin: BinaryIO | None = None,
-    stdout: BinaryIO | None = None,
+    stdin: IO[bytes] | None = None,
+    stdout: IO[bytes] | None = None,
 ) -> None:
     if shutil.which(program) is None:
         raise CommandError(f"{program} is missing: apt-get install postgresql-client")

@@ -4,26 +4,30 @@ Tasks, rounds and members are indexed from the chain again. Audit rows cannot be
 resumes after the last anchored row, with an entry that records the gap.
 """
 
+from collections.abc import Sequence
 from contextlib import closing
 from itertools import chain as joined
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from pyrage.x25519 import Identity
 from sqlalchemy import delete, select
 
 from collegium.access.audit_log import AuditLogRow
 from collegium.chain.client import EndpointPool
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input
+from collegium.cli.output import CommandError, bad_input, print_status
+from collegium.machine.encryption import UNENCRYPTED_NOTICE, read_chunks
 from collegium.system.privileges import acting_as
 from collegium.system.settings_file import read_values
+from collegium.system.text_file import decode_text
 from collegium.verify.anchors import read_anchors
 from collegium.web.audit_context import build_local_context
-from collegium.web.errors import DatabaseUnavailableError, NotFoundError
+from collegium.web.errors import DatabaseUnavailableError
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
-from deploy.hub.backup import BackupManifest, list_key_files, open_backup_artifacts
+from deploy.hub.backup import MANIFEST_FILE, SETTINGS_FILE, BackupManifest, BackupReader, list_key_files
 from deploy.hub.database_dump import dump_file_name, restore_database
 from deploy.hub.doctor import is_worker_running
 from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_file
@@ -36,7 +40,6 @@ from orchestrator.chain.reader import RpcChainReader
 from orchestrator.cli.server import restore_marker, trust_ca_file
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import DigestMismatchError
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.database.tables import Lease
 from orchestrator.governance.enrolment.tables import InviteRecord
@@ -54,7 +57,9 @@ from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 
 
-def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Progress:
+def restore(
+    config: Path, folder: Path, keys: Path | None, identities: Sequence[Identity], *, may_replace: bool
+) -> steps.Progress:
     """Replace a stopped hub's database with a backup, restore artifacts and keys, and index the chain.
 
     Revokes all API tokens, sessions, passkeys, open invites and webhooks, and writes new admin and auditor
@@ -65,27 +70,42 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         config: The path of hub.toml; it is taken from ``keys`` if missing.
         folder: The data backup.
         keys: The key backup, needed on a new machine.
+        identities: The private keys of both backups.
         may_replace: Allow overwriting a database that is not empty.
 
     Yields:
         A description of each completed step.
 
     Raises:
-        CommandError: The backup is incompatible, the hub is running, or it has data and ``may_replace`` is
-            false.
+        CommandError: The backup is damaged, incompatible or for another key, the hub is running, or it has
+            data and ``may_replace`` is false.
     """
-    backup = BackupManifest.read(folder)
-    if keys is None and not config.exists():
+    data = BackupReader(folder, MANIFEST_FILE, identities)
+    secrets = None if keys is None else BackupReader(keys, SETTINGS_FILE, identities)
+    # Everything is decrypted once before the first change, so a wrong key or a damaged file changes nothing.
+    backup = data.verify()
+    if config.exists():
+        source, text = config, config.read_bytes()
+    elif secrets is not None:
+        source, text = secrets.folder, secrets.read(SETTINGS_FILE)
+    else:
         raise bad_input(f"there is no {config}: give the key backup with --keys", "no_hub")
-    source = config if keys is None or config.exists() else keys / "hub.toml"
-    settings = trust_ca_file(build_settings(read_values(source, Settings.model_fields), config))
+    settings = trust_ca_file(
+        build_settings(read_values(source, Settings.model_fields, decode_text(text)), config)
+    )
     _require_compatible(settings, backup)
+    key_files = list_key_files(settings, config)
+    saved = {name: secrets.read(name) for name in key_files if secrets is not None and secrets.has(name)}
+    for each in (data, secrets):
+        if each is not None and not each.is_encrypted:
+            print_status(f"{each.folder} {UNENCRYPTED_NOTICE}")
     with lock_hub(config):
-        yield from steps.write_settings(config, source.read_bytes(), settings)
+        yield from steps.write_settings(config, text, settings)
         make_folders(settings)
-        for name, (file, mode, owner) in list_key_files(settings, config).items():
-            if keys is not None and (keys / name).exists() and not file.exists():
-                install_file(file, (keys / name).read_bytes(), mode, owner)
+        hub = find_service_user(settings)
+        for name, (file, mode, is_hubs) in key_files.items():
+            if name in saved and not file.exists():
+                install_file(file, saved[name], mode, hub if is_hubs else None)
                 yield f"from the key backup: {file}"
         with acting_as(find_service_user(settings)):
             relayer = chain.read_relayer_address(settings)
@@ -94,11 +114,12 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
             message = "the database is not empty: back it up with `collegium hub backup`, then add --replace"
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
-        yield from _load_artifacts(settings, backup, folder)
+        yield from _load_artifacts(settings, backup, data)
 
-        install_file(restore_marker(settings), f"{folder}\n".encode(), PUBLIC_MODE)
-        install_file(settings.deployment_file, backup.deployment.to_json(), PUBLIC_MODE)
-        restore_database(settings, folder / backup.database)
+        with data.open(backup.database, settings.state_folder) as dump:
+            install_file(restore_marker(settings), f"{folder}\n".encode(), PUBLIC_MODE)
+            install_file(settings.deployment_file, backup.deployment.to_json(), PUBLIC_MODE)
+            restore_database(settings, dump)
         with acting_as(find_service_user(settings)):
             migrate(settings.database_url)
             report = _revoke_credentials(settings)
@@ -156,21 +177,14 @@ def _require_compatible(settings: Settings, backup: BackupManifest) -> None:
         )
 
 
-def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) -> steps.Progress:
+def _load_artifacts(settings: Settings, backup: BackupManifest, data: BackupReader) -> steps.Progress:
     """Copy the backup's artifacts into the store, keeping any that are already there."""
-    copies, user = open_backup_artifacts(folder), find_service_user(settings)
-    with acting_as(user):
+    with acting_as(user := find_service_user(settings)):
         store = open_artifacts(settings)
     for digest in backup.artifacts:
-        try:
-            chunks = copies.chunks(digest)
-            # Only root can read the backup, so open the file before switching to the hub's user.
-            first = next(chunks, b"")
-            with acting_as(user):
-                store.put(digest, joined([first], chunks))
-        except (NotFoundError, DigestMismatchError):
-            message = f"the artifact {digest} in {folder} is missing or damaged: copy it from another backup"
-            raise bad_input(message, "damaged_backup") from None
+        # Only root can read the backup, so open the file before switching to the hub's user.
+        with data.open(data.name_artifact(digest), settings.state_folder) as file, acting_as(user):
+            store.put(digest, read_chunks(file))
     yield f"{len(backup.artifacts)} artifacts in {settings.artifact_folder}"
 
 

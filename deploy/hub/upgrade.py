@@ -1,9 +1,11 @@
 """``collegium hub upgrade``: adapt a hub to a newly installed version."""
 
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
 from collegium.cli.output import bad_input
+from collegium.machine.encryption import parse_recipients
 from deploy.hub import chain, steps
 from deploy.hub.backup import back_up_data
 from deploy.hub.folders import make_folders
@@ -14,20 +16,24 @@ from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 
 
-def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Progress:
+def upgrade(
+    settings: Settings, config: Path, out: Path | None, public_keys: Sequence[str] | None
+) -> steps.Progress:
     """Back up and migrate the database, renew certificates, and regenerate the service files.
 
     Args:
         settings: The hub's settings.
         config: The path of hub.toml.
         out: A new folder for the backup; None creates one in the state folder.
+        public_keys: The backup's recipients. They may be omitted if no migration is due.
 
     Yields:
         A description of each completed step.
 
     Raises:
         OtherContractVersionError: The contracts are of another version.
-        CommandError: The chain has other contracts, or a migration is due while the hub runs.
+        CommandError: The chain has other contracts, or a migration is due while the hub runs or without a
+            recipient.
     """
     with lock_hub(config):
         require_no_restore(settings)
@@ -38,10 +44,11 @@ def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Progres
         is_old = revision != revisions()[-1]
         if is_old:
             require_stopped(settings)
-        out = out or settings.state_folder / "backups" / f"{datetime.now(UTC):%Y-%m-%dT%H%M%S}-{revision}"
-        # No upgrade changes an artifact.
-        back_up_data(settings, out, with_artifacts=False)
-        yield f"a backup of the database: {out}"
+        if is_old or out or public_keys:
+            out = out or settings.state_folder / "backups" / f"{datetime.now(UTC):%Y-%m-%dT%H%M%S}-{revision}"
+            # No upgrade changes an artifact.
+            back_up_data(settings, out, parse_recipients(public_keys), with_artifacts=False)
+            yield f"a backup of the database: {out}"
         if is_old:
             yield f"the database's tables, revision {steps.migrate_database(settings)}"
         make_folders(settings)

@@ -6,8 +6,10 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+import pyrage
 import pytest
 
+from collegium.machine.encryption import create_backup_key
 from collegium.verify.anchors import read_anchors
 from collegium.web.errors import NotAllowedError
 from contracts.digests import sha256_digest
@@ -26,12 +28,14 @@ from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.test_hub_init import Killed
 from tests.chain.world import World, wait_until
+from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
 from tests.support.databases import Databases
 from tests.support.orchestrator_rig import NETWORKS
 
 ARTIFACT = b"an adapter"
 DIGEST = sha256_digest(ARTIFACT)
 VERIFY = ("audit", "verify", "--from-database")
+BACKUP = ("hub", "backup", "--recipient", RECIPIENT)
 
 
 @pytest.fixture(scope="module")
@@ -39,6 +43,14 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
     """A separate chain: other tests move the shared one's clock ahead, which ``init`` rejects."""
     with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
         yield running
+
+
+def restoring(folder: Path) -> tuple[object, ...]:
+    return "hub", "restore", "--identity", write_identity(folder)
+
+
+def decrypt(file: Path) -> bytes:
+    return pyrage.decrypt(file.read_bytes(), [IDENTITY])
 
 
 def new_hub(folder: Path, anvil: Anvil, *options: str) -> HubFolder:
@@ -93,21 +105,31 @@ def test_backup_older_than_the_chain_restores_and_catches_up(
         assert worker.anchoring.run_once() is not None
         audit_local_operation(hub.settings, "last_saved")
         saved = hub.run(*VERIFY)["rows"]
-        hub.run("hub", "backup", "--out", backup, "--keys-out", keys)
+        hub.run(*BACKUP, "--out", backup, "--keys-out", keys)
         audit_local_operation(hub.settings, "lost")
         anchored = anchor_all(hub, worker)
-        assert "stop it first" in hub.run_failing(3, "hub", "restore", backup, "--replace")
+        assert "stop it first" in hub.run_failing(3, *restoring(tmp_path), backup, "--replace")
     relayer = hub.settings.relayer_key().read_bytes().strip()
-    assert not any(relayer in file.read_bytes() for file in backup.rglob("*") if file.is_file())
+    assert not any(relayer in decrypt(file) for file in backup.rglob("*") if file.is_file())
+    assert relayer in b"".join(map(decrypt, keys.iterdir()))
+    assert DIGEST[2:] not in str(list(backup.rglob("*")))
 
     shutil.rmtree(hub.folder)
-    assert "--keys" in hub.run_failing(2, "hub", "restore", backup)
-    assert "--replace" in hub.run_failing(3, "hub", "restore", backup, "--keys", keys)
+    create_backup_key(other := tmp_path / "other.key")
+    hub.run_failing(2, "hub", "restore", backup, "--keys", keys, "--replace", "--identity", other)
+    for file in (*backup.glob("artifacts/*"), keys / "relayer.age"):
+        intact = file.read_bytes()
+        file.write_bytes(intact[:-1])
+        hub.run_failing(2, *restoring(tmp_path), backup, "--keys", keys, "--replace")
+        file.write_bytes(intact)
+    assert not hub.folder.exists()
+    assert "--keys" in hub.run_failing(2, *restoring(tmp_path), backup)
+    assert "--replace" in hub.run_failing(3, *restoring(tmp_path), backup, "--keys", keys)
     with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
         patch.setattr(restore, "migrate", _die)
-        hub.run("hub", "restore", backup, "--replace")
+        hub.run(*restoring(tmp_path), backup, "--replace")
     assert "`collegium hub restore`" in hub.run_failing(2, "hub", "init")
-    hub.run("hub", "restore", backup)
+    hub.run(*restoring(tmp_path), backup)
 
     assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT
     with closing(open_database(hub.settings)) as database:
@@ -135,10 +157,10 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
             require_not_dismissed(unit, node)
             unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
             unit.add(Subscription("https://receiver.test/secret-path", [], b"salt", 0, 0))
-    hub.run("hub", "backup", "--out", backup)
+    hub.run(*BACKUP, "--out", backup)
     world.execute_action(Dismiss(node=node))
 
-    report = str(hub.run("hub", "restore", backup, "--replace"))
+    report = str(hub.run(*restoring(tmp_path), backup, "--replace"))
     assert all(each in report for each in ("Ada", "dashboard-link", "receiver.test"))
     assert "secret-path" not in report
     # No worker has run since the restore.
@@ -149,29 +171,49 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
     hub.run("admin", "dashboard-link", "--user", "Ada")
 
 
+def test_unencrypted_backup_of_an_earlier_version_is_restored(anvil: Anvil, tmp_path: Path) -> None:
+    hub, backup, keys = new_hub(tmp_path / "hub", anvil), tmp_path / "backup", tmp_path / "keys"
+    hub.run(*BACKUP, "--out", backup, "--keys-out", keys)
+    for file in (*backup.glob("*.age"), *keys.iterdir()):
+        file.with_suffix("").write_bytes(decrypt(file))
+        file.unlink()
+    shutil.rmtree(backup / "artifacts")
+    shutil.copytree(hub.settings.artifact_folder, backup / "artifacts")
+    shutil.rmtree(hub.folder)
+    hub.run("hub", "restore", backup, "--keys", keys)
+    assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT
+
+
 def _die(*_: object) -> None:
     raise Killed
 
 
-def test_upgrade_backs_up_first_and_damaged_backups_are_reported(anvil: Anvil, tmp_path: Path) -> None:
+def test_upgrade_backs_up_first_and_damaged_backups_are_reported(
+    anvil: Anvil, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
     unit = hub.folder / "systemd" / "collegium-api.service"
     original = unit.read_text()
     unit.write_text("of the version before")
     hub.run("hub", "upgrade")
+    assert not (hub.folder / "backups").exists()
+    with monkeypatch.context() as patch:
+        patch.setattr("deploy.hub.upgrade.revisions", lambda: ["newer"])
+        assert "--recipient" in hub.run_failing(2, "hub", "upgrade")
+    hub.run("hub", "upgrade", "--recipient", RECIPIENT)
     assert unit.read_text() == original
     (before,) = (hub.folder / "backups").iterdir()
-    hub.run("hub", "restore", before, "--replace")
+    hub.run(*restoring(tmp_path), before, "--replace")
     assert hub.run(*VERIFY)["gaps"] == []
 
     (stored,) = hub.settings.artifact_folder.glob(f"*/{DIGEST[2:]}")
     stored.write_bytes(b"rotten")
-    assert DIGEST in hub.run_failing(1, "hub", "backup", "--out", backup)
-    assert "exists" in hub.run_failing(2, "hub", "backup", "--out", backup)
+    assert DIGEST in hub.run_failing(1, *BACKUP, "--out", backup)
+    assert "exists" in hub.run_failing(2, *BACKUP, "--out", backup)
     assert "--keys-out" in hub.run_failing(
-        2, "hub", "backup", "--out", tmp_path / "a", "--keys-out", tmp_path / "a/keys"
+        2, *BACKUP, "--out", tmp_path / "a", "--keys-out", tmp_path / "a/keys"
     )
-    with (backup / "database.sqlite3").open("ab") as file:
+    with (backup / "database.sqlite3.age").open("ab") as file:
         file.write(b"\0")
-    assert "damaged" in hub.run_failing(2, "hub", "restore", backup, "--replace")
-    assert "not a backup" in hub.run_failing(2, "hub", "restore", tmp_path, "--replace")
+    assert "damaged" in hub.run_failing(2, *restoring(tmp_path), backup, "--replace")
+    assert "not a backup" in hub.run_failing(2, *restoring(tmp_path), tmp_path, "--replace")

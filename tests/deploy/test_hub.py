@@ -16,6 +16,7 @@ from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.consortium import WAIT_S, Consortium, consortium
 from tests.deploy.pages import Page
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
+from tests.support.backup_keys import RECIPIENT
 from tests.support.flower_rig import until
 
 pytestmark = pytest.mark.timeout(1800)
@@ -121,7 +122,8 @@ def test_admitted_networks_flower_key_is_registered_automatically(deployed: Cons
 def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     hub, path = deployed.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
     assert deployed.request("PUT", path, content=ARTIFACT).is_success
-    hub.run(BACKUP_PAGE["backup"])
+    recipient = hub.run(BACKUP_PAGE["key"]).strip()
+    hub.run(BACKUP_PAGE["backup"], RECIPIENT=recipient)
     ca_certificate = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
     deployed.sign(deployed.cli_json(f"node admit --name later --node 0x{'12' * 20} --group 2")["action"])
     rows = deployed.cli_json("audit verify")["rows"]
@@ -155,7 +157,7 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
 
 def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
     assert deployed.hub.attempt("deploy/install.sh hub")[0] == 2, "it refuses while the hub runs"
-    deployed.hub.follow(BACKUP_PAGE["upgrade"])
+    deployed.hub.follow(BACKUP_PAGE["upgrade"], RECIPIENT=RECIPIENT)
     deployed.wait_until_ready()
     assert len(list(deployed.hub.file("/var/lib/collegium/backups").iterdir())) == 1
     assert re.search(r"\b1 node\D*registered", findings(deployed)["superlink"])

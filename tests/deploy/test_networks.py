@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
+import pyrage
 import pytest
 
 import collegium
@@ -23,6 +24,7 @@ from deploy.demo import random_llama, toy_data
 from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, WAIT_S, Consortium, consortium
 from tests.deploy.machines import SOURCES, Machine, boot, run_together
 from tests.deploy.pages import Page, commands_in
+from tests.support.backup_keys import IDENTITY, RECIPIENT
 from tests.support.flower_rig import until
 from tests.support.tinyproxy import CREDENTIALS
 
@@ -233,9 +235,12 @@ def test_hub_knows_every_version(deployed: Consortium) -> None:
 def test_restore_never_writes_with_roots_privileges(deployed: Consortium) -> None:
     hospital = deployed.machines[f"{DIRECT}-site"]
     hospital.run(
-        "collegium hospital backup --out ~/forged.zip; mkdir -p /srv/volume/lost+found /srv/used/folder"
+        f"collegium hospital backup --out ~/forged.zip --recipient {RECIPIENT}\n"
+        "mkdir -p /srv/volume/lost+found /srv/used/folder"
     )
-    with ZipFile(hospital.file("/root/forged.zip"), "a") as archive:
+    forged = hospital.file("/root/forged.zip")
+    forged.write_bytes(pyrage.decrypt(forged.read_bytes(), [IDENTITY]))
+    with ZipFile(forged, "a") as archive:
         archive.writestr("external/etc/planted", "")
     for folder, code in (("new", 2), ("volume", 2), ("used", 3)):
         assert hospital.attempt(f"collegium hospital restore ~/forged.zip --folder /srv/{folder}")[0] == code
@@ -270,12 +275,14 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
     with ExitStack() as stack:
         for role, name in (("node", DIRECT), ("hospital", f"{DIRECT}-site")):
             old = machines[name]
-            old.follow(MAINTENANCE_PAGE[f"{role} backup"])
+            recipient = old.follow(MAINTENANCE_PAGE["key"], ROLE=role).strip()
+            old.follow(MAINTENANCE_PAGE[f"{role} backup"], RECIPIENT=recipient)
             old.run("systemctl stop 'collegium-*'")
             machines[name] = stack.enter_context(
                 boot(tmp_path / name, old.host, old.file("/etc/hosts").read_text())
             )
-            for file in (f"{role}-backup.zip", *(("notes.csv", "task.json") if role == "hospital" else ())):
+            others = ("notes.csv", "task.json") if role == "hospital" else ()
+            for file in (f"{role}-backup.zip.age", "backup.key", *others):
                 old.copy(f"/root/{file}", machines[name])
             machines[name].copy_packages(old)
         run_together(partial(restore, deployed), partial(upgrade, deployed))

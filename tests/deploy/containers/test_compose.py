@@ -8,6 +8,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
+import pyrage
 import pytest
 
 from contracts.digests import sha256_digest
@@ -22,6 +23,7 @@ from tests.deploy.containers.site import (
     settle_bridges,
     until,
 )
+from tests.support.backup_keys import IDENTITY, RECIPIENT
 from tests.support.local_world import write_records
 
 pytestmark = pytest.mark.timeout(3600)
@@ -211,8 +213,9 @@ def test_round_becomes_final_and_its_adapter_can_be_fetched(
 def test_a_backup_is_made_and_an_upgrade_loses_nothing(hub: Hub, at_hub: Shell) -> None:
     path = f"/v1/artifacts/{sha256_digest(b'an adapter')}"
     assert hub.request("PUT", path, content=b"an adapter").is_success
-    at_hub.run(PAGE["hub backup"])
-    saved = json.loads((hub.folder / "backups" / "monday" / "backup.json").read_text())
+    at_hub.run(f"RECIPIENT={RECIPIENT}\n{PAGE['hub backup']}")
+    manifest = hub.folder / "backups" / "monday" / "backup.json.age"
+    saved = json.loads(pyrage.decrypt(manifest.read_bytes(), [IDENTITY]))
     assert sha256_digest(b"an adapter") in saved["artifacts"]
     at_hub.run(PAGE["hub upgrade"])
     hub.wait_until_ready()

@@ -3,17 +3,21 @@
 import json
 import os
 import shutil
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
+import pyrage
 import pytest
 from typer.testing import CliRunner
 
 import collegium
 from collegium.cli.main import app
+from collegium.machine import encryption
 from collegium.machine.api.store import ApiStore
 from deploy.node.operations import Node
+from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.flower.bundle import installed_bundle
@@ -39,13 +43,19 @@ def run(*arguments: object, exit_code: int = 0) -> Any:
 
 
 def back_up(home: Path, exit_code: int = 0) -> Path:
-    run(home.name, "backup", "--config", home, "--out", file := home.with_suffix(".zip"), exit_code=exit_code)
+    options = ("--out", file := home.with_suffix(".age"), "--recipient", RECIPIENT)
+    run(home.name, "backup", "--config", home, *options, exit_code=exit_code)
     return file
 
 
 def restore(file: Path, exit_code: int = 0) -> Path:
-    run(file.stem, "restore", file, "--folder", home := file.with_name("new"), *AS_SELF, exit_code=exit_code)
+    options = ("--folder", home := file.with_name("new"), "--identity", write_identity(file.parent))
+    run(file.stem, "restore", file, *options, *AS_SELF, exit_code=exit_code)
     return home
+
+
+def decrypt(file: Path) -> BytesIO:
+    return BytesIO(pyrage.decrypt(file.read_bytes(), [IDENTITY]))
 
 
 @pytest.fixture(scope="module")
@@ -107,8 +117,41 @@ def test_backup_holds_no_record(hospital: Path) -> None:
     for name in ("export.csv", "api/tmp/upload", "state/checkpoints/round"):
         (hospital / name).parent.mkdir(exist_ok=True)
         (hospital / name).write_text(PATIENT)
-    with ZipFile(back_up(hospital)) as archive:
+    with ZipFile(decrypt(back_up(hospital))) as archive:
         assert not [name for name in archive.namelist() if PATIENT.encode() in archive.read(name)]
+
+
+def test_each_recipient_and_nobody_else_can_restore(hospital: Path, tmp_path: Path) -> None:
+    keys = [tmp_path / f"{number}.key" for number in range(3)]
+    public = [f"--recipient={run('hospital', 'backup-key', key)['data']['recipient']}" for key in keys]
+    run("hospital", "backup-key", keys[0], exit_code=2)
+    backup = ("hospital", "backup", "--config", hospital, "--out", file := tmp_path / "backup")
+    assert run(*backup, exit_code=2)["error"]["code"] == "recipient_required"
+    refusal = run(*backup, "--recipient", IDENTITY, exit_code=2)["error"]
+    assert (refusal["code"], str(IDENTITY) in str(refusal)) == ("invalid_recipient", False)
+    run(*backup, *public[:2])
+    assert b"hospital.toml" not in file.read_bytes()
+    command = ("hospital", "restore", file, "--folder", new := tmp_path / "new", *AS_SELF)
+    for options, code in (
+        ((), "identity_required"),
+        (("--identity", keys[2]), "wrong_identity"),
+        (("--identity", file), "invalid_identity"),
+    ):
+        assert (run(*command, *options, exit_code=2)["error"]["code"], new.exists()) == (code, False)
+    run(*command, "--identity", keys[1])
+
+
+def test_an_unencrypted_backup_of_an_earlier_version_is_restored(hospital: Path) -> None:
+    file = back_up(hospital)
+    file.write_bytes(decrypt(file).getvalue())
+    assert (restore(file) / "hospital.toml").exists()
+
+
+def test_a_failure_of_the_last_write_is_not_ignored(tmp_path: Path) -> None:
+    """Pyrage itself ignores it."""
+    encryption.encrypt([b"short"], file := tmp_path / "file", [IDENTITY.to_public()])
+    with open("/dev/full", "wb", buffering=0) as full, pytest.raises(OSError, match="space"):
+        encryption.decrypt(file, full.write, [IDENTITY])
 
 
 def test_link_planted_by_a_job_fails_the_backup(hospital: Path) -> None:
@@ -139,10 +182,11 @@ def test_unusable_backup_is_refused_before_anything_is_written(hospital: Path, d
     if defect == "truncated":
         file.write_bytes(data[:-100])
     elif defect == "flipped":
-        file.write_bytes(data[:200] + bytes([data[200] ^ 1]) + data[201:])
+        file.write_bytes(data[:-200] + bytes([data[-200] ^ 1]) + data[-199:])
     elif defect == "escapes":
-        with ZipFile(file, "a") as archive:
+        with ZipFile(plain := decrypt(file), "a") as archive:
             archive.writestr("home/../outside", "")
+        file.write_bytes(pyrage.encrypt(plain.getvalue(), [IDENTITY.to_public()]))
     elif defect == "other machine":
         file = file.rename(file.with_stem("node"))
     assert not restore(file, exit_code=2).exists()

@@ -49,6 +49,7 @@ from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, build_settings
+from tests.support.backup_keys import IDENTITY
 from tier_global.cli import start
 from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
@@ -334,10 +335,11 @@ def test_backup_contains_only_files_the_hub_user_can_read(root_folder: Path) -> 
         root_folder,
         relayer_key_file=link(root_folder / "users/relayer", root_folder / "secret"),
         artifact_folder=root_folder / "users",
+        state_folder=root_folder / "roots",
         database_url=f"sqlite:///{root_folder}/users/hub.sqlite3",
     )
     with pytest.raises(PermissionError):
-        backup.back_up_keys(settings, config, root_folder / "keys")
+        backup.back_up_keys(settings, config, root_folder / "keys", [IDENTITY.to_public()])
     link(make(root_folder / "users" / digest[2:4], USER) / digest[2:], root_folder / "secret")
     with pytest.raises(PermissionError):
         list(backup._read_as(find_service_user(settings), open_artifacts(settings), digest))
@@ -348,13 +350,15 @@ def test_backup_contains_only_files_the_hub_user_can_read(root_folder: Path) -> 
     ):
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")
     copy = with_mode(make(root_folder / "backup"), 0o700) / "copy"
-    database_dump.dump_database(settings, copy)
+    with database_dump.dump_database(settings) as dump:
+        assert not list(settings.state_folder.glob(".*")), "a killed process would leave it behind"
+        copy.write_bytes(dump.read())
     with closing(sqlite3.connect(copy)) as database:
         assert database.execute("SELECT x FROM t").fetchall() == [(7,)]
     (root_folder / "users/hub.sqlite3").unlink()
     link(root_folder / "users/hub.sqlite3", copy)
-    with pytest.raises(CommandError):
-        database_dump.dump_database(settings, copy.with_name("second"))
+    with pytest.raises(CommandError), database_dump.dump_database(settings):
+        pass
 
 
 def test_root_does_not_send_a_secret_file_as_a_token(
