@@ -69,10 +69,10 @@ ifdef SYSTEM
 endif
 
 .PHONY: demo
-demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
+demo: setup ## run a whole consortium on this machine; DATA=file, ONE_ROW_PER_PERSON=1, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/collegium demo --out $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
-	  $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
+	  $(if $(ONE_ROW_PER_PERSON),--one-row-per-person) $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
 	  $(if $(POISON),--malicious) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 RUN_SUITES = $(if $(DEEP),COLLEGIUM_DEEP=1 FOUNDRY_PROFILE=deep PYTEST_TIMEOUT=14400) \

@@ -117,6 +117,7 @@ nav:
       - explanation/comparison.md
       - explanation/inner-tier.md
       - explanation/labels.md
+      - explanation/drafts.md
       - explanation/weights.md
       - explanation/communication.md
       - security.md

@@ -4,8 +4,10 @@ from tier_local.data.cells import parse_category as parse_category
 from tier_local.data.cells import parse_list as parse_list
 from tier_local.data.cells import parse_number as parse_number
 from tier_local.data.cells import parse_text as parse_text
+from tier_local.data.disclosure import list_shared as list_shared
 from tier_local.data.records import InvalidRecordError as InvalidRecordError
 from tier_local.kinds.base import ExportOptions as ExportOptions
+from tier_local.kinds.features import Scale as Scale
 from tier_local.kinds.language.encoding import Example as Example
 from tier_local.kinds.module import IGNORE_INDEX as IGNORE_INDEX
 from tier_local.kinds.module import ArrayExample as ArrayExample

@@ -52,6 +52,7 @@ def submit(
 ) -> CommandResult:
     """Build a task, upload it, and ask the council to create it. Needs an admin token."""
     from contracts.protocol.terms import parse_term_assignments
+    from contracts.task.draft import WAIVER_NOTICE
 
     hub = None if dry_run else open_hub(url, token_file, _config)
     changes = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
@@ -60,6 +61,8 @@ def submit(
         raise bad_input(f"{task} is already built; --out and --rounds need its draft", "bad_usage")
     with TemporaryDirectory() as scratch:
         built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
+        if built.spec.privacy is None:
+            print_status(f"warning: {WAIVER_NOTICE}")
         if hub is not None:
             print_status(built.terms.describe_fault_tolerance())
             return action_result(hub, built.submit(hub, name), wait_s)

@@ -36,6 +36,9 @@ from contracts.task.spec import TaskSpec
 
 COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
 """Building a task computes these. A draft that states one builds only to that value."""
+WAIVER_NOTICE = (
+    "This task has no differential privacy, so each hospital will have to waive it for its data set."
+)
 
 _DECIMALS = {
     "tolerance": "tolerance_micronats",
@@ -198,7 +201,8 @@ class Draft(BaseModel):
         """Format the draft as commented TOML."""
         settings = self.settings
         ordered = {key: settings[key] for key in (*_ORDER, *settings) if key in settings}
-        return "\n".join([_HEADER, *_format_table(ordered, "")]) + "\n"
+        notice = [] if settings.get("privacy") else [f"# {WAIVER_NOTICE}"]
+        return "\n".join([_HEADER, *notice, *_format_table(ordered, "")]) + "\n"
 
     def _recommend(self) -> Settings:
         return recommend_settings(self.settings, self.hospital_size) if self.hospital_size else {}

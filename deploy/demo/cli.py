@@ -54,6 +54,14 @@ def demo(
             metavar="ROLE=NAME", help="Name a column of --data, as in prompt=Frage.", rich_help_panel=_DATA
         ),
     ] = None,
+    one_row_per_person: Annotated[
+        bool,
+        typer.Option(
+            "--one-row-per-person",
+            help="State that no person has two rows, if --data has no patient column.",
+            rich_help_panel=_DATA,
+        ),
+    ] = False,
     model: Annotated[
         str | None,
         typer.Option(
@@ -112,8 +120,10 @@ def demo(
     The networks fine-tune a model together. Every round is then verified, and the adapter is exported.
     Needs a source checkout, where `make demo` installs everything and runs this command.
     """
-    if data is None and (model or column):
-        raise bad_input("--model and --column need --data (with make: DATA=file)", "bad_usage")
+    if data is None and (model or column or one_row_per_person):
+        raise bad_input(
+            "--model, --column and --one-row-per-person need --data (with make: DATA=file)", "bad_usage"
+        )
     if private and (data or baselines):
         raise bad_input("--private works with neither --data nor --baselines", "bad_usage")
     require_anvil()
@@ -145,7 +155,9 @@ def demo(
         seed=seed,
         baselines=baselines,
         model_cache=model_cache.resolve(),
-        custom_data=None if data is None else CustomData(data, tuple(column or ()), model or DEMO_MODEL),
+        custom_data=None
+        if data is None
+        else CustomData(data, tuple(column or ()), model or DEMO_MODEL, one_row_per_person),
         money=money,
         proxy=proxy,
         inner_backends=inner_backends,

@@ -114,11 +114,13 @@ class CustomData:
         file: A JSON, CSV or Parquet file.
         columns: Column mappings of the form ``ROLE=NAME``.
         model: A folder, ``package:NAME`` or ``hub:NAME``.
+        one_row_per_person: The user's statement that no person has two rows.
     """
 
     file: Path
     columns: Sequence[str]
     model: str
+    one_row_per_person: bool = False
 
 
 def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[Task, str]:
@@ -140,7 +142,9 @@ def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[
         InvalidInputError: The file or the model cannot be used.
     """
     file, named = SampledRows.sample(data.file), parse_assignments(data.columns, "--column")
-    task = drafting.draft([file], data.model, model_cache=model_cache, columns=named).expand()
+    task = drafting.draft(
+        [file], data.model, model_cache=model_cache, columns=named, one_row_per_person=data.one_row_per_person
+    ).expand()
     task, checked = _check_records(task.update(data={"min_stratum_records": 1}), file)
     # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
     groups = (

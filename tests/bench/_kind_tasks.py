@@ -35,7 +35,7 @@ def build_glucose(seed: int) -> KindTask:
     """Test on a fifth of the patients. One network has those with type 1 diabetes, and three the others."""
     tiny = [
         {**row, "mg_dl": row["values"], "diabetes_type": min(2, 1 + n % 4)}
-        for n, row in enumerate(kind_data.make_series(40))
+        for n, row in enumerate(kind_data.make_series(80))
     ]
     rows = read_rows("cgm_shanghai", tiny)
     by_type = [_shuffle(_group_by(each, "subject"), seed) for each in _group_by(rows, "diabetes_type")]

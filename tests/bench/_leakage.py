@@ -38,7 +38,9 @@ def draft_task(epsilon: float | None) -> dict[str, Any]:
     """Return the unchanged draft for a hospital of the audit's size."""
     sample = make_scratch_folder() / "sample.jsonl"
     sample.write_text("\n".join(list_lines(0)[: TARGETS // 2 + sum(CANARY_COPIES)]))
-    task = collegium.draft(sample, _MODEL, epsilon=epsilon, model_cache=add_model(), warn=lambda _: None)
+    task = collegium.draft(
+        sample, _MODEL, one_row_per_person=True, epsilon=epsilon, model_cache=add_model(), warn=lambda _: None
+    )
     if epsilon is not None:
         task = task.update(hospital_size=TARGETS // 2 + len(CANARY_COPIES), privacy={"unit": "patient"})
     return task.expand().settings

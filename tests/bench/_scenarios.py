@@ -61,8 +61,16 @@ class Scenario:
         return [row | {"site": name} for name, rows in self.rows.items() for row in rows]
 
     def draft(self, **options: Any) -> collegium.Task:
-        """Return the unedited draft with the scenario's seed. The tiny form has one round of one epoch."""
-        task = collegium.draft(self.pooled, kind=self.kind, site_column="site", **options)
+        """Return the seeded draft without noise. The tiny form has one round of one epoch."""
+        task = collegium.draft(
+            self.pooled,
+            kind=self.kind,
+            site_column="site",
+            one_row_per_person=True,
+            private=False,
+            warn=lambda _: None,
+            **options,
+        )
         task = task.update(training={"seed": self.seed})
         return task.update(rounds=1, training={"epochs": 1.0}) if TINY else task
 
@@ -142,7 +150,9 @@ def build_vitals(seed: int, networks: int = 4) -> Scenario:
 def build_heart(seed: int) -> Scenario:
     """Take the four real hospitals of the UCI heart disease data, and test on 30% of each one's patients."""
     names = ("cleveland", "hungarian", "va", "switzerland")
-    tiny = [row | {"site": names[at % 4], "chol": at} for at, row in enumerate(kind_data.make_table(400))]
+    tiny = [
+        row | {"site": names[at % 4], "chol": at % 97} for at, row in enumerate(kind_data.make_table(400))
+    ]
     sites: dict[str, Rows] = {name: [] for name in names}
     rows = read_rows("heart_four_hospitals", tiny)
     for index in np.random.RandomState(seed).permutation(len(rows)):

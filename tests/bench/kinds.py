@@ -87,14 +87,21 @@ class _Replaying:
 
 
 class _Experiment:
-    """One task with one seed, as `collegium draft` writes it."""
+    """One task with one seed, as `collegium draft --no-private` writes it."""
 
     def __init__(self, task: KindTask, seed: int, work: Path, policy: dict[str, object]) -> None:
         cache = work / "models" if TINY else Path("var/models").resolve()
         model = task.model and (str(save_tiny_encoder(work / "encoder")) if TINY else task.model)
         self._task, largest = task, max(task.networks, key=len)
         draft = collegium.draft(
-            largest, model, kind=task.kind, options=task.options, model_cache=cache, columns=task.columns
+            largest,
+            model,
+            kind=task.kind,
+            options=task.options,
+            one_row_per_person="subject" not in largest[0],
+            private=False,
+            model_cache=cache,
+            columns=task.columns,
         )
         draft = draft.update(training={"seed": seed}, rounds=1 if TINY else draft.terms.rounds)
         if model and not TINY:

@@ -1,7 +1,8 @@
 """Measures whether each of several unlike hospitals gains by joining, on its own patients.
 
-Every task is an unedited draft, played under default terms and hospital policies. Each hospital then
-personalizes the result. `DATA` is the folder of the data sets, and `SEEDS` the number of seeds (default: 3).
+Every task is an unedited draft without noise, played under default terms and hospital policies. Each hospital
+then personalizes the result. `DATA` is the folder of the data sets, and `SEEDS` the number of seeds
+(default: 3).
 """
 
 import os

@@ -83,6 +83,7 @@ def test_a_round_without_money_is_final_and_verified(
     write_letters(tmp_path / "letters.csv")
     process = launch(
         *("--data", str(tmp_path / "letters.csv"), "--model", str(tmp_path / "model")),
+        "--one-row-per-person",
         "--keep",
     )
     assert process.stdout is not None

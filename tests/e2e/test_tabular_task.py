@@ -30,7 +30,7 @@ PARTITION = {
 def create_consortium(folder: Path) -> Consortium:
     rows, layout = make_table(1200), RunLayout(folder)
     task = collegium.draft(
-        rows, kind="tabular-classification", rounds=1, model_cache=folder.parent / "models"
+        rows, kind="tabular-classification", rounds=1, private=False, model_cache=folder.parent / "models"
     )
     # The votes then depend on how each hospital's policy groups its records.
     task = task.update(data={"max_vote_examples": 20})

@@ -11,6 +11,7 @@ from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
+from tier_local.data.layout import PATIENT_COLUMNS
 from tier_local.hospital.operations import Hospital
 from tier_local.messages import Meta
 from tier_local.runners.commands import read_spec
@@ -25,7 +26,10 @@ def run(*arguments: object, exit_code: int = 0) -> Any:
 
 
 class DraftedTask:
-    """A task that is drafted and built. `changes` are merged into the draft's tables."""
+    """A task that is drafted and built. `changes` are merged into the draft's tables.
+
+    It has no noise unless `options` has `--private` or `--epsilon`. Without a patient, a row is a person.
+    """
 
     def __init__(
         self, folder: Path, kind: str, rows: Rows, options: Sequence[object] = (), **changes: Any
@@ -33,6 +37,10 @@ class DraftedTask:
         self.folder, self.cache = folder, f"--model-cache={folder / 'models'}"
         self.rows, self.draft, self.file = folder / "rows.jsonl", folder / "draft.json", folder / "task.json"
         toml = folder / "draft.toml"
+        if not any(str(each).startswith(("--private", "--epsilon")) for each in options):
+            options = [*options, "--no-private"]
+        if rows[0].keys().isdisjoint({*PATIENT_COLUMNS, "subject"}) and "patient=" not in str(options):
+            options = [*options, "--one-row-per-person"]
         run("draft", write_rows(self.rows, rows), "--kind", kind, *options, self.cache, "--out", toml)
         self.draft.write_text(json.dumps(Task.load(toml).expand().update(**changes).settings))
         run("submit", self.draft, "--dry-run", self.cache, "--out", folder)

@@ -39,11 +39,24 @@ def draft(
     option: Annotated[
         list[str] | None, typer.Option(metavar="NAME=VALUE", help="Set an option of --kind. Repeatable.")
     ] = None,
-    epsilon: Annotated[
-        float | None,
-        typer.Option(help="Add differential privacy with this ε; per patient if the data names them."),
+    one_row_per_person: Annotated[
+        bool,
+        typer.Option(
+            "--one-row-per-person", help="State that no person has two rows, if there is no patient column."
+        ),
+    ] = False,
+    private: Annotated[
+        bool | None,
+        typer.Option(
+            "--private/--no-private",
+            help="Train with differential privacy. Default: yes, unless there is a --model. "
+            "Without it, each hospital has to waive it for its data set.",
+        ),
     ] = None,
-    delta: Annotated[float | None, typer.Option(help="The δ of --epsilon. Default: 1e-5.")] = None,
+    epsilon: Annotated[
+        float | None, typer.Option(help="The ε of differential privacy. Implies --private. Default: 8.")
+    ] = None,
+    delta: Annotated[float | None, typer.Option(help="Its δ. Default: 1e-5.")] = None,
     secure_aggregation: Annotated[
         bool, typer.Option("--secure-aggregation", help="Show each network's server only sums.")
     ] = False,
@@ -63,7 +76,10 @@ def draft(
     trainer: Annotated[str, typer.Option(help="The name of the plugin's trainer.")] = "builtin",
     model_cache: CacheOption = DEFAULT_CACHE,
 ) -> CommandResult:
-    """Write a task whose settings suit a model and a sample of data. It remembers the columns."""
+    """Write a task whose settings suit a model and a sample of data. It remembers the columns.
+
+    Prints every value that it copied from the data, because every network can read them.
+    """
     from tier_local.data.cells import parse_cell
     from tier_local.data.layout import parse_assignments
     from tier_local.tasks import drafting
@@ -76,6 +92,8 @@ def draft(
         kind=kind,
         rounds=rounds,
         options={key: parse_cell(value) for key, value in parse_assignments(option, "--option").items()},
+        one_row_per_person=one_row_per_person,
+        private=private,
         epsilon=epsilon,
         delta=delta,
         secure_aggregation=secure_aggregation,
@@ -94,7 +112,12 @@ def draft(
     arguments = shlex.join([str(out), *map(str, data), *cache])
     text = f"wrote {out}; review it, then run: collegium simulate {arguments}"
     return CommandResult(
-        {"task": str(out), "tolerated_dishonest": terms.tolerated_dishonest},
+        {
+            "task": str(out),
+            "copied_values": task.copied_values,
+            "needs_waiver": "privacy" not in task.settings,
+            "tolerated_dishonest": terms.tolerated_dishonest,
+        },
         f"{terms.describe_fault_tolerance()}\n{text}",
     )
 

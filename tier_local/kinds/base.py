@@ -166,6 +166,7 @@ class DraftRequest:
         freeze_a: Whether to train only one of LoRA's B matrices.
         warn: Receives doubts about the data. They must not quote a record.
         is_private: Whether the task will have differential privacy.
+        one_row_per_person: Whether the user has stated that no person has two rows.
     """
 
     settings: Settings
@@ -175,6 +176,7 @@ class DraftRequest:
     freeze_a: bool
     warn: Callable[[str], None]
     is_private: bool = False
+    one_row_per_person: bool = False
 
 
 @dataclass(frozen=True)
@@ -214,7 +216,8 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     def suggest(cls, request: DraftRequest) -> Settings:
         """Return the keys of a `Draft` that follow from the data and the model. Raises `InvalidInputError`.
 
-        They include `data`, `hospital_size`, `training.learning_rate` and the `columns` to remember.
+        They include `data`, `hospital_size`, `training.learning_rate` and the `columns` to remember. What
+        they take from the data must follow the rule in `tier_local.data.disclosure`.
         """
 
     @abstractmethod

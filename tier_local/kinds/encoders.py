@@ -3,7 +3,6 @@
 Shapes: B examples, T tokens, H hidden size.
 """
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -20,10 +19,11 @@ from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData, ShortName
 from tier_local.data.cells import parse_list, parse_text
+from tier_local.data.disclosure import list_shared
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
-from tier_local.kinds.features import MIN_SHARED_RECORDS, TOKEN_BINS
+from tier_local.kinds.features import TOKEN_BINS
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
 from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
@@ -196,12 +196,12 @@ class TokenClassification(_FineTuned[TagOptions]):
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
-        """Also collect the tags that several records have."""
-        counts = Counter[str]()
+        """Also collect the tags that enough patients have."""
+        by_patient = []
         for row in rows:
             with suppress(InvalidRecordError):
-                counts.update(set(_parse_words(row, data.target)))
-        tags = sorted(tag for tag, count in counts.items() if count >= MIN_SHARED_RECORDS)
+                by_patient.append(_parse_words(row, data.target))
+        tags = list_shared(by_patient)
         if tags and all(map(str.isdecimal, tags)) and "tags" not in data.options:
             raise InvalidInputError(
                 'the tags are numbers; name them in order: --option \'tags=["O", "B-X"]\''

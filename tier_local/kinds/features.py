@@ -9,12 +9,12 @@ from itertools import pairwise
 from typing import Annotated, Self
 
 import numpy as np
+from numpy.typing import ArrayLike
 from pydantic import Field
 
 from contracts.spec_model import SpecModel
+from tier_local.data.disclosure import MIN_PATIENTS, find_contribution_limit
 
-MIN_SHARED_RECORDS = 5
-"""Patients who must share a name, or contribute to a mean, before a draft publishes it."""
 UNUSUAL_BINS = ("(other)", "(missing)")
 _OUTLIER_RANGES = 10
 """A value this many times the central 90% range from the median is taken for a placeholder such as 99999."""
@@ -47,16 +47,30 @@ class Scale(SpecModel):
     std: Annotated[float, Field(gt=0)]
 
     @classmethod
-    def fit(cls, values: Sequence[float]) -> Self:
-        """Estimate the scale, without NaN and outliers. It is rounded, because a task is public."""
-        present = [value for value in values if not math.isnan(value)]
-        if len(present) < MIN_SHARED_RECORDS:
+    def fit(cls, values: ArrayLike, patients: ArrayLike | None = None) -> Self:
+        """Estimate a rounded scale that shows no patient's own value. Too few patients give 0 and 1.
+
+        Args:
+            values: Numbers, `(N,)`. NaN and placeholders such as 99999 are ignored.
+            patients: The index of each value's patient, `(N,)`. Default: each is another patient's.
+        """
+        values_N = np.asarray(values, dtype=np.float64)
+        patients_N = np.arange(len(values_N)) if patients is None else np.asarray(patients)
+        if not (is_kept_N := ~np.isnan(values_N)).any():
             return cls(mean=0.0, std=1.0)
-        low, median, high = np.quantile(present, [0.05, 0.5, 0.95])
+        low, median, high = np.quantile(values_N[is_kept_N], [0.05, 0.5, 0.95])
         if low < high:
-            present = [each for each in present if abs(each - median) <= _OUTLIER_RANGES * (high - low)]
-        std = round_to_two_digits(float(np.std(present))) if min(present) < max(present) else 1.0
-        return cls(mean=round(float(np.mean(present)), 1 - math.floor(math.log10(std))), std=std)
+            is_kept_N &= abs(values_N - median) <= _OUTLIER_RANGES * (high - low)
+        values_N, patients_N = values_N[is_kept_N], np.unique(patients_N[is_kept_N], return_inverse=True)[1]
+        distances_P = np.sqrt(np.bincount(patients_N, (values_N - median) ** 2) / np.bincount(patients_N))
+        if len(distances_P) < MIN_PATIENTS:
+            return cls(mean=0.0, std=1.0)
+        # Top-coding: move the values of an outlying patient towards the median.
+        limit, distances_N = find_contribution_limit(distances_P.tolist()), distances_P[patients_N]
+        is_far_N = distances_N > limit
+        values_N[is_far_N] = median + (values_N[is_far_N] - median) * limit / distances_N[is_far_N]
+        std = round_to_two_digits(float(values_N.std())) if np.ptp(values_N) else 1.0
+        return cls(mean=round(float(values_N.mean()), 1 - math.floor(math.log10(std))), std=std)
 
     @property
     def bins(self) -> Bins:

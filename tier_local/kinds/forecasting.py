@@ -22,6 +22,7 @@ from torch import Tensor, nn
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
 from tier_local.data.cells import parse_cell, parse_list, parse_number
+from tier_local.data.disclosure import find_contribution_limit
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
@@ -106,10 +107,16 @@ class Forecasting(ModuleKind[ForecastingOptions]):
                 series.append(_cut_windows(row, data, window))
         # If no row is usable, this raises the first one's reason.
         series = series or [_cut_windows(rows[0], data, window)]
+        # One patient's long series must not outweigh the others.
+        limit = max(1, int(find_contribution_limit(len(targets_W) for _, targets_W in series)))
+        for index, (windows_WLC, targets_W) in enumerate(series):
+            kept = np.linspace(0, len(targets_W) - 1, min(len(targets_W), limit)).round().astype(int)
+            series[index] = windows_WLC[kept], targets_W[kept]
+        patients_W = np.repeat(np.arange(len(series)), [len(targets_W) for _, targets_W in series])
         latest_WC = np.concatenate([windows_WLC[:, -1] for windows_WLC, _ in series])
         errors_W = np.concatenate([targets_W for _, targets_W in series]) - latest_WC[:, -1]
-        error = Scale.fit(errors_W.tolist())
-        scales = zip(data.columns, map(Scale.fit, latest_WC.T.tolist()), strict=True)
+        error = Scale.fit(errors_W, patients_W)
+        scales = zip(data.columns, (Scale.fit(each_W, patients_W) for each_W in latest_WC.T), strict=True)
         return {
             "loss_scale": round_to_two_digits(math.hypot(error.mean, error.std)),
             "features": {column: scale.model_dump() for column, scale in scales},

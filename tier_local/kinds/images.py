@@ -27,6 +27,7 @@ from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData
 from tier_local.data.cells import parse_cell
+from tier_local.data.disclosure import find_shared_maximum
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
@@ -93,12 +94,16 @@ class ImageClassification(Classifier[ImageOptions]):
                 "image_size": size if isinstance(size, int) and size <= _MAX_SIZE else _PRETRAINED_SIZE,
                 "channels": getattr(config, "num_channels", 3),
             }
-        size, channels = _MIN_SIZE, 1
+        sizes, channels = [], []
         for row in rows[:100]:
             with suppress(InvalidRecordError):
                 image = _decode_image(data.inputs[0], row[data.inputs[0]])
-                size, channels = max(size, *image.size), channels if image.mode == "L" else 3
-        return {"image_size": min(size, _MAX_SCRATCH_SIZE), "channels": channels}
+                sizes.append(max(image.size))
+                channels.append(1 if image.mode == "L" else 3)
+        return {
+            "image_size": min(max(find_shared_maximum(sizes), _MIN_SIZE), _MAX_SCRATCH_SIZE),
+            "channels": max(find_shared_maximum(channels), 1),
+        }
 
     def prepare(self, fields: Fields) -> Fields:
         """Store the resized pixels as a PNG, without the original's metadata."""

@@ -30,18 +30,18 @@ from contracts.task.data import ModuleData, get_label_shares
 from contracts.task.defaults import Settings, merge_settings
 from contracts.task.draft import Draft
 from tier_local.data.cells import match_label
-from tier_local.data.layout import Header
+from tier_local.data.disclosure import find_contribution_limit, require_enough_patients
 from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.features import round_to_two_digits
-from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
+from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.layers import Mlp
 from tier_local.kinds.metrics import compute_classification_metrics, decode_logits
 from tier_local.kinds.model_card import write_model_card
-from tier_local.kinds.sample import Sample, parse_data, select_columns, select_labels
+from tier_local.kinds.sample import Sample, parse_data
 from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
 from tier_local.report import SPEC_FILE
 from tier_local.training.adapters import AttachedAdapter
@@ -93,7 +93,7 @@ class DraftDefaults:
 
     Attributes:
         inputs: The usual names of the input column, of which a draft takes the first that exists. None takes
-            all columns but the target and the patient.
+            all columns but the target and those that identify patients.
         target: The usual names of the target column.
         learning_rate: AdamW's peak learning rate.
         batch_size: Examples per step.
@@ -175,7 +175,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
-        """Derive options, such as the loss scale, from sample records. Every network can read the result."""
+        """Derive options, such as the loss scale, from one record of each sampled patient.
+
+        Every network can read the result, so take texts from `list_shared` and numbers from `Scale.fit`.
+        """
         return {}
 
     def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float | None:
@@ -241,19 +244,13 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Choose the columns and labels, `calibrate` the options, and try one backward pass."""
         if request.freeze_a:
             raise InvalidInputError("--freeze-a is for causal language models")
-        defaults, folder, section = cls.defaults, request.model_folder, dict(request.settings["data"])
-        section |= select_columns(Header(request.files[0]), request.columns, defaults.inputs, defaults.target)
-        others = {
-            role: name for role, name in request.columns.items() if role not in ("inputs", *TARGET_ROLES)
-        }
-        sample = Sample(request.files, parse_data(section), others, has_labels=issubclass(cls, Classifier))
-        if sample.patients_by_label:
-            section |= select_labels(sample, section["target"])
-        cls.check_task(data := parse_data(section), folder)
+        defaults, folder = cls.defaults, request.model_folder
+        sample = Sample(request, defaults.inputs, defaults.target, has_labels=issubclass(cls, Classifier))
+        cls.check_task(data := parse_data(section := sample.section), folder)
         is_private_scratch = request.is_private and folder is None
-        options = dict(cls.defaults.private_options if is_private_scratch else {})
+        options = dict(defaults.private_options if is_private_scratch else {})
         try:
-            options |= cls.calibrate(data, sample.rows, folder)
+            options |= sample.calibrate(lambda rows: cls.calibrate(data, rows, folder))
         except InvalidRecordError as error:
             raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
         for key, value in data.options.items():
@@ -265,7 +262,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         rate = defaults.private_learning_rate if is_private_scratch else defaults.learning_rate
         settings = {
             "hospital_size": sample.records,
-            "columns": others,
+            "columns": sample.columns,
             "data": section | {"options": kind.options.model_dump(mode="json", exclude_none=True)},
             "adapter": {"method": "lora" if defaults.use_lora else "full"},
             "training": {"learning_rate": rate, "epochs": defaults.epochs, "batch_size": defaults.batch_size},
@@ -291,10 +288,12 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
                 sample.rejected[str(error)] += 1
         if 2 * len(examples) < len(sample.rows):
             raise InvalidInputError(f"most records are not usable: {sample.rejected.most_common(1)[0][0]}")
+        require_enough_patients(len(examples), sample.rejected)
         model = self.load_model(draft.to_spec(), torch.device("cpu"), None)
         model.backward(with_offsets(examples[:2], compute_offsets(self, examples)), np.ones(2))
         if (baseline_nats := self.estimate_baseline(examples)) is None:
-            baseline_nats = float(torch.cat([losses for *_, losses in model.predict(None, examples)]).mean())
+            losses_N = torch.cat([losses for *_, losses in model.predict(None, examples)])
+            baseline_nats = float(losses_N.clamp(max=find_contribution_limit(losses_N.tolist())).mean())
         if not 0.001 < baseline_nats < MAX_LOSS_NATS:
             raise InvalidInputError(
                 f"a naive prediction has a loss of {baseline_nats:.3g}, but votes compare only losses "

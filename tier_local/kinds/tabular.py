@@ -17,18 +17,20 @@ from torch import Tensor, nn
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData, ShortName, is_builtin_kind
 from tier_local.data.cells import parse_category, parse_number
+from tier_local.data.disclosure import MIN_PATIENTS, list_shared
+from tier_local.data.identifier_columns import count_number_like
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
-from tier_local.kinds.features import MIN_SHARED_RECORDS, UNUSUAL_BINS, Scale
+from tier_local.kinds.features import UNUSUAL_BINS, Scale
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
 from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
 
 _MAX_CATEGORIES = 200
-_MIN_COVERAGE = 0.9
-"""Fraction of a column's values that must be numbers, or else frequent categories."""
+_MIN_NUMBERS = 0.9
+"""Fraction of a numeric column's values that must be numbers."""
 _MAX_Z_SCORE = 10.0
 """Limits the effect of a typing error."""
 
@@ -230,17 +232,16 @@ def _parse_numbers(values: Sequence[Any]) -> list[float]:
 
 def _fit_feature(name: str, values: Sequence[Any]) -> Scale | Categories:
     present = [text for value in values if (text := parse_category(name, value))]
-    if len(numbers := _parse_numbers(present)) >= _MIN_COVERAGE * len(present):
+    if len(numbers := _parse_numbers(present)) >= _MIN_NUMBERS * len(present):
         return Scale.fit(numbers)
-    counts = Counter(present)
-    frequent = {
-        text: count
-        for text, count in counts.most_common(_MAX_CATEGORIES)
-        if count >= MIN_SHARED_RECORDS and 0 < len(text) <= 80
-    }
-    if sum(frequent.values()) < _MIN_COVERAGE * len(present):
+    counts, shared = Counter(present), set(list_shared([text] for text in present))
+    categories = [
+        text for text, _ in counts.most_common(_MAX_CATEGORIES) if text in shared and len(text) <= 80
+    ]
+    others = Counter({text: count for text, count in counts.items() if text not in categories})
+    if 2 * others.total() > len(present) or count_number_like(others) > (1 - _MIN_NUMBERS) * len(present):
         raise InvalidInputError(
             f"the column {name!r} holds neither plain numbers (5.4, not 5,4 or <5) nor categories that "
-            f"{MIN_SHARED_RECORDS} patients share; clean it, or leave it out with --column inputs=A,B,C"
+            f"{MIN_PATIENTS} patients share; clean it, or leave it out with --column inputs=A,B,C"
         )
-    return Categories(categories=tuple(sorted(frequent)))
+    return Categories(categories=tuple(sorted(categories)))

@@ -63,7 +63,7 @@ def check_kind(task: Task, data: DataSource, *, steps: int = 20) -> None:
     Example:
         ```python
         def test_kind():
-            task = collegium.draft("visits.csv", plugin=".", kind="poisson", target="admissions")
+            task = collegium.draft("visits.csv", plugin=".", kind="poisson", target="stays", patient="mrn")
             collegium.testing.check_kind(task, "visits.csv")
         ```
     """

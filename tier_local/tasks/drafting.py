@@ -1,5 +1,6 @@
 """Drafting a task of any kind: the user's choices, the kind's suggestions, and the recommended settings."""
 
+import json
 import logging
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
@@ -8,13 +9,14 @@ from typing import Any
 
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DEFAULT_ROUNDS
+from contracts.sanitize import sanitize_line
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
     limit_learning_rate,
     merge_settings,
 )
-from contracts.task.draft import Draft
+from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.data.layout import Header
@@ -30,11 +32,15 @@ from tier_local.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.tasks.check import CheckResult
 from tier_local.tasks.task import Task
 
+DEFAULT_EPSILON = 8.0
+_FEW_PRIVATE_PATIENTS = 200
+"""A hospital with fewer holds out under 20, so that noise decides its votes."""
 _SITE_COLUMNS = [
     name + suffix
     for name in ("hospital", "site", "center", "centre", "clinic", "institution", "facility")
     for suffix in ("", "_id", "_name")
 ]
+_OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
 
 logger = logging.getLogger("collegium.draft")
 
@@ -46,6 +52,8 @@ def draft(
     kind: str | None = None,
     rounds: int = DEFAULT_ROUNDS,
     options: Mapping[str, Any] | None = None,
+    one_row_per_person: bool = False,
+    private: bool | None = None,
     epsilon: float | None = None,
     delta: float | None = None,
     secure_aggregation: bool = False,
@@ -62,14 +70,20 @@ def draft(
 ) -> Task:
     """Return a task whose settings suit a model and a sample of data.
 
+    Every network can read a task. So it gets only values that ten patients share or contribute to, and a
+    table's identifiers are no inputs. `warn` receives all that was copied; see also `Task.copied_values`.
+
     Args:
         data: Files, a DataFrame, a Dataset or a list of dicts: about as much as a typical hospital has, or
-            the data of several with a site column. Common labels and rounded scales are copied from it.
+            the data of several with a site column. It needs a patient column, or `one_row_per_person`.
         model: A Hugging Face name, a model's folder, `package:NAME` or `folder:NAME`.
         kind: Such as `tabular-classification`. Omit it for a causal language model.
         rounds: The rounds to train for.
         options: The kind's own options, which replace those that it derives from the data.
-        epsilon: Add differential privacy with this ε; per patient, if the data names patients.
+        one_row_per_person: States that no person has two rows, for data without a patient column.
+        private: Whether to train with differential privacy. Default: yes, unless there is a pretrained
+            `model`. Without it, each hospital has to waive differential privacy for its data set.
+        epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
         delta: Its δ. Default: 1e-5.
         secure_aggregation: Show each network's server only sums.
         robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
@@ -79,7 +93,7 @@ def draft(
         plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed.
         trainer: The name of the plugin's trainer.
         model_cache: The folder of base models and plugins.
-        warn: Receives guesses and doubts. Default: they are logged.
+        warn: Receives guesses, doubts and the copied values. Default: they are logged.
         columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
             `target`, `inputs`, `patient` and others. The task remembers them.
         site_column: Names each row's hospital, and is no input of the model. Empty if there is none.
@@ -90,12 +104,11 @@ def draft(
 
     Example:
         ```python
-        task = collegium.draft("notes.csv", model="Qwen/Qwen3-0.6B", prompt="dialogue", completion="note")
-        task = collegium.draft(frame, kind="tabular-classification", label="died", patient="mrn", epsilon=8)
+        task = collegium.draft("notes.csv", model="Qwen/Qwen3-0.6B", completion="note", patient="mrn")
+        task = collegium.draft(frame, kind="tabular-classification", label="died", one_row_per_person=True)
         ```
     """
-    if epsilon is None and delta is not None:
-        raise InvalidInputError("--delta needs --epsilon")
+    epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
     if "site" in roles:
@@ -123,10 +136,12 @@ def draft(
     with as_invalid_input(ProtocolError):
         if installed:
             installed.wheel.require(kind or DEFAULT_KIND, trainer)
-        request = DraftRequest(settings, files, named, folder, freeze_a, warn, is_private=epsilon is not None)
+        request = DraftRequest(
+            settings, files, named, folder, freeze_a, warn, epsilon is not None, one_row_per_person
+        )
         settings = merge_settings(settings, kind_type.suggest(request))
         if epsilon is not None:
-            settings = _add_privacy(settings, Task(settings, cache).check(files), epsilon, delta, warn)
+            settings = _add_privacy(settings, Task(settings, cache).check(files), epsilon, delta)
         if model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = (
@@ -135,7 +150,9 @@ def draft(
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
-        return Task(Draft.parse(settings).shorten().settings, cache)
+        task = Task(Draft.parse(settings).shorten().settings, cache)
+    _report(task, warn)
+    return task
 
 
 def draft_template(model: str, model_cache: Path) -> Task:
@@ -147,6 +164,38 @@ def draft_template(model: str, model_cache: Path) -> Task:
     settings = {"name": "template", "model": str(source), "data": {}}
     request = DraftRequest(settings, (), {}, folder, freeze_a=False, warn=logger.warning)
     return Task(merge_settings(settings, import_kind(DEFAULT_KIND, None).suggest(request)), model_cache)
+
+
+def _choose_epsilon(
+    private: bool | None, epsilon: float | None, delta: float | None, *, is_from_scratch: bool
+) -> float | None:
+    """Return the task's ε; None if it has no differential privacy."""
+    if private is False and (epsilon, delta) != (None, None):
+        raise InvalidInputError("--no-private conflicts with --epsilon and --delta; omit one or the other")
+    if epsilon is None and (is_from_scratch if private is None else private):
+        return DEFAULT_EPSILON
+    if epsilon is None and delta is not None:
+        raise InvalidInputError("--delta needs --private or --epsilon")
+    return epsilon
+
+
+def _report(task: Task, warn: Callable[[str], None]) -> None:
+    """Show what the task publishes, and how it protects patients."""
+    lines = (
+        f"  {key} = {json.dumps(value, ensure_ascii=False)}" for key, value in task.copied_values.items()
+    )
+    warn(
+        "\n".join(["every network can read what the draft took from your data:", *map(sanitize_line, lines)])
+    )
+    if not (privacy := task.settings.get("privacy")):
+        warn(f"warning: {WAIVER_NOTICE} To add it, pass --private (in Python, private=True).")
+        return
+    warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
+    if (size := task.settings["hospital_size"]) < _FEW_PRIVATE_PATIENTS:
+        warn(
+            f"warning: with {size} {privacy['unit']}s per hospital, the noise may leave little to learn. "
+            f"If real hospitals have more, raise hospital_size in the draft. Otherwise, {_OPT_OUT}"
+        )
 
 
 def _name_columns(given: Mapping[str, object]) -> dict[str, str]:
@@ -182,13 +231,12 @@ def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plug
 
 
 def _add_privacy(
-    settings: Settings, checked: CheckResult, epsilon: float, delta: float | None, warn: Callable[[str], None]
+    settings: Settings, checked: CheckResult, epsilon: float, delta: float | None
 ) -> dict[str, Any]:
     """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
     unit, units = "patient", len(set(checked.patients))
     if not units:
         unit, units = "record", len(checked.lines)
-        warn('the data has no patient column, so ε holds per record; to change that, set unit = "patient"')
     if (delta or DEFAULT_DELTA) * units >= 1:
         raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
     changes = {
@@ -197,4 +245,9 @@ def _add_privacy(
         "training": {"epochs": None, "batch_size": None},
         "min_improvement": None,
     }
-    return merge_settings(settings, changes)
+    settings = merge_settings(settings, changes)
+    try:
+        Draft.parse(settings).to_spec()
+    except ProtocolError as error:
+        raise InvalidInputError(f"{error}. To train without differential privacy, {_OPT_OUT}") from error
+    return settings

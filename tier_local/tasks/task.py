@@ -32,6 +32,9 @@ from tier_local.plugins.store import find_kind_plugin, find_plugin
 from tier_local.privacy.accounting import calibrate, find_epsilon_violation
 from tier_local.tasks.check import CheckResult, check_data
 
+_COPIED_KEYS = ("hospital_size", "tolerance", "min_improvement", "adapter.trainable_token_indices")
+"""The keys outside `data` that a kind derives from the data."""
+
 
 class Task:
     """What to train and how. Get one from `collegium.draft` or `Task.load`, and print it to see its settings.
@@ -113,6 +116,17 @@ class Task:
     def columns(self) -> dict[str, str]:
         """The remembered column names, by role."""
         return dict(self._draft.columns)
+
+    @property
+    def copied_values(self) -> dict[str, Any]:
+        """The settings that a draft takes from its data, by dotted key. Every network can read them."""
+        settings = self.settings
+        values = {f"data.{key}": value for key, value in settings["data"].items() if key != "kind"}
+        # One entry for each option, and for each of a table's features.
+        for table in ("data.options", "data.options.features"):
+            if isinstance(values.get(table), Mapping):
+                values |= {f"{table}.{key}": value for key, value in values.pop(table).items()}
+        return values | {key: value for key in _COPIED_KEYS if (value := get_setting(settings, key))}
 
     @cached_property
     def spec(self) -> TaskSpec:

@@ -394,6 +394,7 @@ event-withdrawal-reported = Widerruf einer Einwilligung gemeldet
 privacy-spent = Verbrauchtes Privacy-Budget
 privacy-spent-hint = für die gesamte Aufgabe, laut Angabe der Kliniken
 noise = Differential Privacy
+waiver-needed = Diese Aufgabe hat keine Differential Privacy. Um teilzunehmen, muss jede Klinik für ihren Datenbestand darauf verzichten.
 reported-by = Gemeldet von
 hospitals-of = { $n } von { $total } Kliniken
 epsilon-hint = ε begrenzt, wie viel die Updates, Bewertungen und Statistiken einer Klinik zusammen über eine Person oder einen Datensatz verraten können. Kleinere Werte schützen besser.

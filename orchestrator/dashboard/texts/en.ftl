@@ -394,6 +394,7 @@ event-withdrawal-reported = Consent withdrawal reported
 privacy-spent = Privacy budget spent
 privacy-spent-hint = for the entire task, as reported by the hospitals
 noise = Differential privacy
+waiver-needed = This task has no differential privacy. To take part, each hospital has to waive it for its data set.
 reported-by = Reported by
 hospitals-of = { $n } of { $total } hospitals
 epsilon-hint = ε limits how much a hospital's updates, votes and statistics, taken together, can reveal about one patient or record. Lower is more private.

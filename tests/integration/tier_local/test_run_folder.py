@@ -41,7 +41,9 @@ def create_run(folder: Path, case: str) -> tuple[collegium.Task, Run]:
         random_llama.write(folder / "llama")
         options = {"model": folder / "llama", "prompt": "age"}
     cache = folder / "models"
-    task = collegium.draft(make_rows(case), label="outcome", patient="who", model_cache=cache, **options)
+    task = collegium.draft(
+        make_rows(case), label="outcome", patient="who", private=False, model_cache=cache, **options
+    )
     built = task.update(data={"stratum_weights": "equal"}).build(folder / "task")
     run = Run.create(
         folder / "run", built.spec, model_cache=cache, columns=task.columns, relaxed_rules=[RULE]

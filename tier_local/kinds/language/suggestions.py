@@ -1,14 +1,13 @@
 """Draft settings for a causal language model, from its size and a sample of the data.
 
-From the data they contain only a shared system prompt, the labels' rounded frequencies, and the names of
-labels and strata that several records share: a value that occurs once could be a patient's name.
+From the data they contain only what `tier_local.data.disclosure` allows: a common system prompt, labels,
+strata and added tokens, the labels' rounded frequencies, and a rounded length.
 """
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
 from pathlib import Path
 from typing import Literal
 
@@ -18,6 +17,14 @@ from transformers import PreTrainedTokenizerFast
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
 from contracts.task.defaults import Settings, merge_settings
 from tier_local.data.cells import merge_spellings, normalize_label
+from tier_local.data.disclosure import (
+    MIN_PATIENTS,
+    Tally,
+    find_shared_maximum,
+    require_enough_patients,
+    sum_records,
+)
+from tier_local.data.identifier_columns import require_known_patients
 from tier_local.data.records import MAX_RECORD_BYTES, InvalidRecordError, Message, Record, RecordReader
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
@@ -37,8 +44,6 @@ from tier_local.models.model_size import (
 )
 from tier_local.models.tokenizer import load_tokenizer
 
-_MIN_RECORDS = 3
-"""Records that a label or stratum needs to appear in the draft."""
 _MAX_NAMES = 1000
 """Maximum number of labels or strata in a task. High enough to classify ICD codes."""
 _MAX_NAME_CHARACTERS = 80
@@ -46,6 +51,8 @@ _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
 _SAMPLE_RECORDS = 2000
 _TOKENS_STEP = 64
+_TOKENS_HEADROOM = 1.25
+"""Leaves room for the longest records of a small sample, whose own lengths a draft must not show."""
 _MAX_COMPLETION_TOKENS = 1024
 """Completion tokens that a draft leaves room for. Memory grows with length; the rest is truncated."""
 _MIN_COVERAGE = 0.9
@@ -62,40 +69,45 @@ _ANY_CHAT = ChatData(kind="chat", max_tokens=_UNLIMITED_TOKENS)
 class _DatasetStats:
     """Counts over a dataset, used to choose between a chat and a classification task."""
 
-    records: int = 0
+    records: Counter[Hashable] = field(default_factory=Counter)
+    """By patient."""
     options: int = 0
     multi_turn: int = 0
     reasoning: int = 0
     roles: frozenset[str] = frozenset()
-    completions: Counter[str] = field(default_factory=Counter)
-    systems: Counter[str] = field(default_factory=Counter)
-    strata: Counter[str] = field(default_factory=Counter)
+    completions: Tally[str] = field(default_factory=Tally)
+    systems: Tally[str] = field(default_factory=Tally)
+    strata: Tally[str] = field(default_factory=Tally)
 
-    def add(self, conversation: Conversation) -> None:
+    def add(self, conversation: Conversation, patient: Hashable) -> None:
         """Count one record."""
         turns = conversation.turns
         systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
-        self.records += 1
+        self.records[patient] += 1
         self.options += conversation.choice is not None
         self.multi_turn += len(turns) - len(systems) > 2
         self.reasoning += bool(split_reasoning(str(turns[-1]["content"]))[0])
-        self.completions[conversation.choice[0] if conversation.choice else str(turns[-1]["content"])] += 1
-        self.systems["".join(systems)] += 1
+        self.completions.add(
+            conversation.choice[0] if conversation.choice else str(turns[-1]["content"]), patient
+        )
+        self.systems.add("".join(systems), patient)
         if conversation.stratum is not None:
-            self.strata[conversation.stratum] += 1
+            self.strata.add(conversation.stratum, patient)
 
     def labels(self) -> tuple[str, ...] | None:
         """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
         if self.reasoning or "labels" in self.roles:
             return None
-        if self.multi_turn or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
+        is_system_shared = self.systems.count_patients().keys() == {self.system} == self.systems.find_shared()
+        if self.multi_turn or not is_system_shared or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
-        return _frequent_names(merge_spellings(self.completions), self.records)
+        counts = merge_spellings(self.completions.count_records())
+        return _select_names(self.completions.find_shared(), counts, counts.total())
 
     @property
     def system(self) -> str:
         """The system message of the first record."""
-        return next(iter(self.systems))
+        return next(iter(self.systems.count_patients()))
 
 
 def suggest_settings(request: DraftRequest) -> Settings:
@@ -142,12 +154,12 @@ def _assume_chats(model: Path) -> Settings:
 def _fit_records(request: DraftRequest, model: Path) -> Settings:
     tokenizer = load_tokenizer(model)
     layouts = {file: ConversationLayout.detect(file, request.columns) for file in request.files}
+    require_known_patients(layouts, one_row_per_person=request.one_row_per_person)
     roles = frozenset(role for layout in layouts.values() for role in layout.columns)
     stats, rejected = _DatasetStats(roles=roles), Counter[str]()
-    for conversation in _conversations(layouts, rejected):
-        stats.add(conversation)
-    if not stats.records:
-        raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
+    for number, conversation in enumerate(_conversations(layouts, rejected)):
+        stats.add(conversation, conversation.patient or number)
+    require_enough_patients(len(stats.records), rejected)
     try:
         data, lengths, used = _sample_lengths(stats, "model", tokenizer, layouts)
     except InvalidInputError as error:
@@ -156,21 +168,28 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
         data, lengths, used = _sample_lengths(stats, "plain", tokenizer, layouts)
     tokens, prompt_lengths = np.array(lengths).T
     needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
-    rounded = math.ceil(np.percentile(needed, 99) / _TOKENS_STEP) * _TOKENS_STEP
+    is_small = len(needed) < 100 * MIN_PATIENTS
+    longest = _TOKENS_HEADROOM * find_shared_maximum(needed) if is_small else np.percentile(needed, 99)
+    rounded = math.ceil(longest / _TOKENS_STEP) * _TOKENS_STEP
     max_tokens = min(rounded, get_context_length(model) or _UNLIMITED_TOKENS)
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
     if (fitting := np.mean(tokens <= max_tokens)) < _MIN_COVERAGE:
         section["too_long"] = "cut"
         request.warn(
-            f"only {fitting:.0%} of the records fit into {max_tokens} tokens; the others are truncated"
+            f"only {fitting:.0%} of the patients' records fit into {max_tokens} tokens; others are truncated"
         )
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
             request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
-    untrained = find_untrained_tokens(model, used & tokenizer.added_tokens_decoder.keys())
+    elif 1 < len(stats.completions.count_patients()) <= stats.records.total() / 3:
+        request.warn(
+            "the completions recur, but this is no classification task: that needs single exchanges with one "
+            f"system prompt, and labels that {MIN_PATIENTS} patients share and that hold no identifier"
+        )
+    untrained = find_untrained_tokens(model, used)
     return {
-        "hospital_size": stats.records,
+        "hospital_size": sum_records(stats.records),
         "data": section,
         "adapter": {"trainable_token_indices": untrained or None},
     }
@@ -182,22 +201,30 @@ def _sample_lengths(
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, ConversationLayout],
 ) -> tuple[LanguageData, list[tuple[int, int]], set[int]]:
-    """Build the `data` section; also return a sample's (total, prompt) lengths and its common token ids."""
+    """Build the `data` section; also return each sampled patient's longest lengths, and common added tokens.
+
+    The lengths are those of a record and of its prompt.
+    """
     data = _build_data_spec(stats, template)
     encoder, reader = Encoder(tokenizer, data), RecordReader(data)
-    lengths, rejected, used = [], Counter[str](), Counter[int]()
-    stride = stats.records // _SAMPLE_RECORDS + 1
-    for conversation in islice(_conversations(layouts, Counter()), 0, None, stride):
+    longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
+    stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(tokenizer.added_tokens_decoder)
+    for number, conversation in enumerate(_conversations(layouts, Counter())):
+        patient = conversation.patient or number
+        # One patient's many records must not crowd the others out of the sample.
+        if number % stride and (patient in longest or len(longest) >= MIN_PATIENTS):
+            continue
         try:
             example = encoder.encode_untruncated(reader.record(conversation.to_json_line(data)))
-            prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
-            lengths.append((encoder.count_tokens(example), prompt_length))
-            used.update(set(example.input_ids.tolist()))
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
-    if not lengths:
-        raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
-    return data, lengths, {token for token, count in used.items() if count >= _MIN_RECORDS}
+            continue
+        prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
+        longest[patient] = max(longest.get(patient, (0, 0)), (encoder.count_tokens(example), prompt_length))
+        for token in added.intersection(example.input_ids.tolist()):
+            used.add(token, patient)
+    require_enough_patients(len(longest), rejected)
+    return data, list(longest.values()), used.find_shared()
 
 
 def _conversations(
@@ -216,18 +243,9 @@ def _conversations(
             yield conversation
 
 
-def _most_common_reason(rejected: Counter[str]) -> str:
-    """Format the most frequent rejection reason as a suffix for an error message."""
-    return f"; most common reason: {rejected.most_common(1)[0][0]}" if rejected else ""
-
-
-def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None:
-    """Return the sorted names that several records share, if they cover nearly all records."""
-    common = sorted(
-        name
-        for name, count in names.items()
-        if count >= _MIN_RECORDS and name and len(name) <= _MAX_NAME_CHARACTERS
-    )
+def _select_names(shared: set[str], names: Counter[str], records: int) -> tuple[str, ...] | None:
+    """Return the sorted names that a draft may copy, if they cover nearly all records."""
+    common = sorted(name for name in shared.intersection(names) if 0 < len(name) <= _MAX_NAME_CHARACTERS)
     covered = sum(names[name] for name in common)
     return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
 
@@ -242,11 +260,13 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             kind="chat",
             template=template,
             max_tokens=_UNLIMITED_TOKENS,
-            strata=_frequent_names(stats.strata, stats.records),
+            strata=_select_names(
+                stats.strata.find_shared(), stats.strata.count_records(), sum_records(stats.records)
+            ),
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
         )
-    hint, counts = "", merge_spellings(stats.completions)
+    hint, counts = "", merge_spellings(stats.completions.count_records())
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."
     elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):

@@ -40,7 +40,9 @@ def task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> collegium.Task:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 20)
     monkeypatch.setattr("os.sched_getaffinity", lambda _: {0})
-    drafted = collegium.draft(ROWS, kind="tabular-classification", rounds=1, model_cache=tmp_path / "models")
+    drafted = collegium.draft(
+        ROWS, kind="tabular-classification", rounds=1, private=False, model_cache=tmp_path / "models"
+    )
     return drafted.update(training={"steps": 10, "epochs": None})
 
 

@@ -14,7 +14,14 @@ pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
 def train_and_test(kind: str, sites: list[Rows], test: Rows, folder: Path) -> float:
     rows = [row | {"site": f"site-{number}"} for number, own in enumerate(sites) for row in own]
-    task = collegium.draft(rows, kind=kind, site_column="site", model_cache=folder / "models")
+    task = collegium.draft(
+        rows,
+        kind=kind,
+        site_column="site",
+        one_row_per_person=True,
+        private=False,
+        model_cache=folder / "models",
+    )
     predictions = collegium.simulate(task, rows, threads=1, out=folder / "run").predict(test)
     return fmean(each["prediction"] == row["label"] for each, row in zip(predictions, test, strict=True))
 

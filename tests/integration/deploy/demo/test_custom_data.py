@@ -29,7 +29,7 @@ def write_questions(file: Path, records: int) -> None:
 
 def prepare(layout: RunLayout, file: Path) -> tuple[Task, str]:
     random_llama.write(layout.folder / "model")
-    data = custom_data.CustomData(file, (), str(layout.folder / "model"))
+    data = custom_data.CustomData(file, (), str(layout.folder / "model"), one_row_per_person=True)
     return custom_data.prepare(data, layout.folder / "models", 1, layout.data)
 
 

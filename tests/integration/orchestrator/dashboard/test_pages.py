@@ -349,6 +349,7 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(scenario: Scenario, browse
         "labels": ["a", "b"],
     }
     assert message("draft-error-taken") in send("model", good, name=SPEC.name, task_template=template.digest)
+    assert message("waiver-needed") in send("terms", good, "stay")
     assert message("draft-error-alike") in send("terms", good | {"labels": ["a", "a "]}, "create")
     assert message("draft-error-too_few_groups") in send("networks", good)
     assert message("draft-error-too_few_groups") in send("networks", good, requested_nodes=[AARE])

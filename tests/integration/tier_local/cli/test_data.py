@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 
 COLLEGIUM = Path(sys.executable).parent / "collegium"
 WARDS = ("heart", "skin")
+ONE_EACH = "--one-row-per-person"
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +57,9 @@ def test_table_becomes_a_task_and_a_hospitals_files(
         for number in range(60)
     ]
     (tmp_path / "notes.csv").write_text("Question;Answer;Number\r\n" + "\r\n".join(lines), encoding="utf-16")
-    drafted = collegium(tmp_path, "draft", "notes.csv", "--model", model, *cache, "--out", "task.toml")
+    drafted = collegium(
+        tmp_path, "draft", "notes.csv", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
+    )
     assert drafted.returncode == 0, drafted.stderr
     checked = collegium(
         tmp_path,
@@ -91,9 +94,13 @@ def test_long_completions_with_strata_become_a_chat_task(
         for number in range(20)
     ]
     (tmp_path / "notes.json").write_text(json.dumps(rows))
-    drafted = collegium(tmp_path, "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
+    drafted = collegium(
+        tmp_path, "draft", "notes.json", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
+    )
     assert drafted.returncode == 0, drafted.stderr
-    again = collegium(tmp_path, "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
+    again = collegium(
+        tmp_path, "draft", "notes.json", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
+    )
     assert again.returncode == 2
     assert "--out task.toml" in again.stderr
     shown = collegium(tmp_path, "check", "task.toml", "notes.json", *cache, "--show", 3)

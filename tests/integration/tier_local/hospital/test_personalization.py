@@ -68,7 +68,7 @@ def flip(rows: Rows) -> Rows:
 def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: Path) -> None:
     sites = {"a": make_table(300, 1), "b": make_table(300, 2), "odd": flip(make_table(300, 3))}
     rows = [row | {"site": name} for name, own in sites.items() for row in own]
-    drafted = collegium.draft(rows, kind=KIND, site_column="site", rounds=3)
+    drafted = collegium.draft(rows, kind=KIND, site_column="site", rounds=3, private=False)
     run = collegium.simulate(
         drafted, rows, personalize=True, baselines=["odd"], out=tmp_path / "run", threads=1
     )
@@ -219,10 +219,14 @@ def test_the_api_personalizes_compares_and_exports(
 def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> None:
     sentences, options = kind_data.make_sentences(100), {"model_cache": tmp_path / "site/models", "rounds": 1}
     if case == "forecasting":
-        drafted = collegium.draft(rows := kind_data.make_series(60), kind=case, **options)
+        drafted = collegium.draft(rows := kind_data.make_series(60), kind=case, private=False, **options)
     elif case == "token-classification":
         drafted = collegium.draft(
-            rows := sentences, kind_data.save_tiny_encoder(tmp_path / "model"), kind=case, **options
+            rows := sentences,
+            kind_data.save_tiny_encoder(tmp_path / "model"),
+            kind=case,
+            one_row_per_person=True,
+            **options,
         )
     else:
         random_llama.write(tmp_path / "model")

@@ -47,7 +47,9 @@ CASES = {
 
 def test_a_pretrained_image_model_is_drafted_with_gentler_training(tmp_path: Path) -> None:
     base = kind_data.save_tiny_image_model(tmp_path / "base", "resnet")
-    task = collegium.draft(make_images(40), base, kind="image-classification", model_cache=tmp_path)
+    task = collegium.draft(
+        make_images(40), base, kind="image-classification", one_row_per_person=True, model_cache=tmp_path
+    )
     assert (task.spec.training.learning_rate, task.spec.training.epochs) == (1e-4, 1)
 
 

@@ -51,7 +51,12 @@ def test_builtin_kind_passes(kind: str, tmp_path: Path) -> None:
     # A language model's kind follows from the columns.
     named = None if BUILTIN_TAGS[kind].generates_text else kind
     task = collegium.draft(
-        rows, save_model and tmp_path / "base", kind=named, model_cache=tmp_path / "models"
+        rows,
+        save_model and tmp_path / "base",
+        kind=named,
+        one_row_per_person=True,
+        private=False,
+        model_cache=tmp_path / "models",
     )
     assert task.spec.data.kind == kind
     check_kind(task, rows, steps=8)
@@ -60,14 +65,26 @@ def test_builtin_kind_passes(kind: str, tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_template_passes(tmp_path: Path) -> None:
     create_project(project := tmp_path / "new-kind")
-    check_kind(collegium.draft(VISITS, plugin=project, kind="new-kind", model_cache=tmp_path), VISITS)
+    check_kind(
+        collegium.draft(
+            VISITS,
+            plugin=project,
+            kind="new-kind",
+            one_row_per_person=True,
+            private=False,
+            model_cache=tmp_path,
+        ),
+        VISITS,
+    )
 
 
 @pytest.fixture(scope="module")
 def poisson(tmp_path_factory: pytest.TempPathFactory) -> collegium.Task:
     wheel = tmp_path_factory.mktemp("poisson") / "own.whl"
     wheel.write_bytes(make_wheel(POISSON.read_text(), "collegium.kinds", "own_code:PoissonRegression"))
-    return collegium.draft(VISITS, plugin=wheel, kind="own", model_cache=wheel.parent)
+    return collegium.draft(
+        VISITS, plugin=wheel, kind="own", one_row_per_person=True, private=False, model_cache=wheel.parent
+    )
 
 
 def test_plugin_passes_and_leaves_pytorch_as_it_was(poisson: collegium.Task) -> None:

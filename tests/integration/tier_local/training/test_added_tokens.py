@@ -29,9 +29,13 @@ def test_the_draft_trains_untrained_tokens(is_tied: bool, precision: str, tmp_pa
     for layer in (model.get_input_embeddings(), model.get_output_embeddings()):
         layer.weight.data[list(tokenizer.added_tokens_decoder)] = 0
     model.save_pretrained(base)
-    rows = write_rows(tmp_path / "rows", [{"prompt": f"q{n}", "completion": "examplin"} for n in range(9)])
+    rows = write_rows(tmp_path / "rows", [{"prompt": f"q{n}", "completion": "examplin"} for n in range(10)])
     training = {"steps": 40, "batch_size": 4, "learning_rate": 0.01, "seed": 1}
-    task = collegium.draft(rows, base, model_cache=cache).expand().update(base_model={"precision": precision})
+    task = (
+        collegium.draft(rows, base, one_row_per_person=True, model_cache=cache)
+        .expand()
+        .update(base_model={"precision": precision})
+    )
     spec = collegium.Task(task.settings | {"training": training}, cache).build(tmp_path).spec
 
     kind, parent = (

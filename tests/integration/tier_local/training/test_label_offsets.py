@@ -87,7 +87,9 @@ def make_site(rows: Rows, steps: int = 10, **data: Any) -> Site:
 )
 def test_an_absent_labels_weights_do_not_move(kind: str, rows: Rows, data: Any, tmp_path: Path) -> None:
     model = kind_data.save_tiny_encoder(tmp_path / "bert") if "text" in rows[0] else None
-    task = collegium.draft(rows, model, kind=kind, model_cache=tmp_path / "cache").update(data=data)
+    task = collegium.draft(
+        rows, model, kind=kind, one_row_per_person=True, private=False, model_cache=tmp_path / "cache"
+    ).update(data=data)
     spec = task.build(tmp_path / "task").spec
     folder = model_cache.find(spec.base_model, task.model_cache)
     site = Site(
@@ -150,7 +152,9 @@ def test_a_site_with_one_label_changes_nothing_and_can_score_the_other() -> None
 
 def test_the_shared_model_has_the_drafts_risks_and_a_sites_own_model_the_sites(tmp_path: Path) -> None:
     everyone, intensive_care = make_rows(920, 80), make_rows(240, 160)
-    shares = collegium.draft(everyone, kind="tabular-classification").spec.data.stratum_weights
+    shares = collegium.draft(
+        everyone, kind="tabular-classification", one_row_per_person=True, private=False
+    ).spec.data.stratum_weights
     site = make_site(intensive_care, steps=80, stratum_weights=shares)
     trained, own = site.train(), compute_offsets(site.kind, site.examples)
     for rows, offsets, rate in ((intensive_care, own, 0.4), (everyone, None, 0.08)):

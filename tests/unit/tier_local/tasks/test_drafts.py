@@ -37,7 +37,7 @@ def make_draft(folder: Path, rows: list[Any], template: str | None = None, posit
         patch("tier_local.models.model_cache.fetch_for_draft", return_value=(source, folder / "model")),
         patch("tier_local.kinds.language.suggestions.load_tokenizer", return_value=tokenizer),
     ):
-        collegium.draft(folder / "records", "model").save(folder / "task.toml")
+        collegium.draft(folder / "records", "model", one_row_per_person=True).save(folder / "task.toml")
     assert "Smith" not in (folder / "task.toml").read_text()
     return Task.load(folder / "task.toml").spec
 
@@ -65,10 +65,10 @@ def test_label_may_look_like_the_text_placeholder(tmp_path: Path) -> None:
 
 
 def test_many_labels_become_choices_if_they_recur(tmp_path: Path) -> None:
-    for times, kind in ((5, "choices"), (2, "chat")):
+    for times, kind in ((10, "choices"), (9, "chat")):
         folder = tmp_path / kind
         folder.mkdir()
-        codes = [f"E{number}" for number in range(200)] * times
+        codes = [f"E{number}" for number in range(100)] * times
         rows = [{"text": f"{number}?", "label": code} for number, code in enumerate(codes)]
         assert make_draft(folder, rows).data.kind == kind
 
@@ -88,7 +88,7 @@ def test_common_spellings_become_labels_and_rare_ones_do_not(
 def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
     rows = [
         {"question": "Why?", "answer": f"{number} " * 600, "stratum": ("heart", "skin")[number % 2]}
-        for number in range(10)
+        for number in range(20)
     ]
     spec = make_draft(tmp_path, rows)
     assert isinstance(spec.data, ChatData)
@@ -97,20 +97,20 @@ def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
 
 
 def test_long_prompts_leave_room_for_completions(tmp_path: Path) -> None:
-    rows = [{"question": "A long letter. " * 200, "answer": f"{number} " * 900} for number in range(9)]
+    rows = [{"question": "A long letter. " * 200, "answer": f"{number} " * 1500} for number in range(10)]
     data = make_draft(tmp_path, rows, positions=8192).data
     assert (data.kind, data.too_long) == ("chat", "cut")
-    assert 3000 + 1024 <= data.max_tokens <= 3000 + 1024 + 128
+    assert 3000 + 1024 <= data.max_tokens <= 1.25 * (3000 + 1024) + 128
 
 
 def test_texts_longer_than_the_context_are_truncated(tmp_path: Path) -> None:
-    rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(9)]
+    rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(20)]
     data = make_draft(tmp_path, rows).data
     assert (data.kind, data.too_long, data.max_tokens) == ("choices", "cut", 512)
 
 
 def test_rare_strata_are_not_listed(tmp_path: Path) -> None:
-    wards = ["heart", "skin"] * 3 + [f"Smith {number}" for number in range(20)]
+    wards = ["heart", "skin"] * 10 + [f"Smith {number}" for number in range(20)]
     rows = [{"question": "Why?", "answer": f"{ward}!", "stratum": ward} for ward in wards]
     data = make_draft(tmp_path, rows).data
     assert isinstance(data, ChatData)
@@ -121,7 +121,7 @@ def test_model_without_a_usable_chat_template_gets_the_plain_one(tmp_path: Path)
     for template in ("", COMPLETION_DEPENDENT_PREFIX):
         folder = tmp_path / str(len(template))
         folder.mkdir()
-        assert make_draft(folder, [{"text": "Why?", "label": "So."}], template).data.template == "plain"
+        assert make_draft(folder, [{"text": "Why?", "label": "So."}] * 10, template).data.template == "plain"
 
 
 def test_unusable_records_give_no_draft(tmp_path: Path) -> None:

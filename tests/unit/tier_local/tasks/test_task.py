@@ -27,14 +27,14 @@ POOLED = [row | {"Hospital": "ABC"[number % 3]} for number, row in enumerate(mak
 
 @pytest.fixture(scope="module")
 def table() -> Task:
-    return collegium.draft(POOLED, kind=TABLE, rounds=3)
+    return collegium.draft(POOLED, kind=TABLE, rounds=3, private=False)
 
 
 def test_a_file_and_a_data_frame_give_the_same_task_and_records(table: Task, tmp_path: Path) -> None:
     frame = pandas.DataFrame(POOLED)
     indexed = frame.convert_dtypes().set_index(frame.columns[0])
     for data in (str(write_rows(tmp_path / "rows", POOLED)), frame, indexed):
-        assert collegium.draft(data, kind=TABLE, rounds=3).settings == table.settings
+        assert collegium.draft(data, kind=TABLE, rounds=3, private=False).settings == table.settings
         assert table.check(data).records == table.check(POOLED).records
 
 
@@ -141,7 +141,9 @@ def test_a_draft_cannot_publish_a_file_that_its_author_never_had(tmp_path: Path)
     random_llama.write(model := tmp_path / "model")
     file, cache, texts = tmp_path / "task.toml", tmp_path / "cache", tmp_path / "notes.txt"
     texts.write_text("\n".join(f"public text {n}" for n in range(40)))
-    collegium.draft(rows, model=model, model_cache=cache, public_texts=texts).save(file)
+    collegium.draft(rows, model=model, model_cache=cache, one_row_per_person=True, public_texts=texts).save(
+        file
+    )
     Task.load(file, cache).build(tmp_path / "own")
 
     texts.write_text("\n".join(f"private note {n}" for n in range(40)))
