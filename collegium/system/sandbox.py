@@ -74,7 +74,7 @@ _GPU_DEVICES = ("nvidia*", "dri/render*", "kfd")
 _NCCL_READ_PATHS = ("/etc/nccl.conf", "/etc/libibverbs.d")
 
 # From linux/landlock.h. _FILE_RIGHTS pairs each access right with the first ABI version that has it.
-_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = (1 << bit for bit in range(4))
+_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _REMOVE_DIR = (1 << bit for bit in range(5))
 _REMOVE_AND_MAKE = 0b1_1111_1111 << 4
 _MAKE_DEVICES = 1 << 6 | 1 << 11
 _REFER, _TRUNCATE, _IOCTL_DEV = 1 << 13, 1 << 14, 1 << 15
@@ -138,6 +138,8 @@ class Sandbox:
     """Readable files and folders; they must exist."""
     write: tuple[Path, ...] = ()
     """Readable and writable files and folders; they must exist."""
+    keep_folders: tuple[Path, ...] = ()
+    """Those of `write` in which no folder can be removed or renamed, except inside another of `write`."""
     connect_ports: tuple[int, ...] | None = None
     """The TCP ports it may connect to; it may then listen on none. None leaves TCP unrestricted."""
     loopback_only: bool = False
@@ -156,6 +158,7 @@ class Sandbox:
     def command(self, command: Sequence[str]) -> list[str]:
         """Return a command line that enters this sandbox and then execs ``command``, keeping the pid."""
         options = [f"--read={path}" for path in self.read] + [f"--write={path}" for path in self.write]
+        options += [f"--keep-folders={path}" for path in self.keep_folders]
         if self.connect_ports is not None:
             options += ["--no-network", *(f"--connect={port}" for port in self.connect_ports)]
         options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus + ["--nccl"] * self.nccl
@@ -297,7 +300,8 @@ def _allowed_paths(sandbox: Sandbox) -> Iterator[tuple[Path, int]]:
         yield from _existing(["/dev/infiniband"], _USE_DEVICE | _READ_DIR)
         yield from _existing(_NCCL_READ_PATHS, _READ)
     yield from ((path, _READ) for path in sandbox.read)
-    yield from ((path, _WRITE) for path in sandbox.write)
+    for path in sandbox.write:
+        yield path, _WRITE & ~_REMOVE_DIR if path in sandbox.keep_folders else _WRITE
 
 
 def _existing(paths: Iterable[str | Path], rights: int) -> Iterator[tuple[Path, int]]:
@@ -524,6 +528,14 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--read", type=Path, action="append", default=[], metavar="PATH")
     parser.add_argument("--write", type=Path, action="append", default=[], metavar="PATH")
     parser.add_argument(
+        "--keep-folders",
+        type=Path,
+        action="append",
+        default=[],
+        metavar="PATH",
+        help="in this path of --write, forbid removing and renaming folders",
+    )
+    parser.add_argument(
         "--connect", type=int, action="append", metavar="PORT", help="allow only this TCP port; repeatable"
     )
     parser.add_argument(
@@ -548,6 +560,7 @@ def main() -> None:
             Sandbox(
                 read=tuple(arguments.read),
                 write=tuple(arguments.write),
+                keep_folders=tuple(arguments.keep_folders),
                 connect_ports=ports,
                 loopback_only=arguments.loopback_only,
                 unix_sockets=arguments.unix_sockets,

@@ -504,7 +504,11 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
     writable = (*site.write, settings.kit, settings.policy_file.parent, settings.model_cache)
     readable = (*site.read, *list_pip_paths())
     return settings.api, replace(
-        site, read=readable, write=tuple(filter(os.path.exists, writable)), loopback_only=False
+        site,
+        read=readable,
+        write=tuple(filter(os.path.exists, writable)),
+        keep_folders=(),
+        loopback_only=False,
     )
 
 

@@ -1,5 +1,6 @@
 """Backup and upgrade of a hospital's installation."""
 
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -15,7 +16,7 @@ from tier_local.runners.participant import upgrade_kit
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.site.policy.defaults import convert_old_policy
-from tier_local.site.policy.privacy_budget import RESTORED_FILE
+from tier_local.site.policy.privacy_budget import RESTORED_FILE, update_marks
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SITE_LOG_FILE
 
@@ -32,8 +33,9 @@ def back_up(file: Path, out: BinaryIO) -> list[str]:
     return ["It contains no records, checkpoints, models or plugins."]
 
 
-def finish_restore(_file: Path, _old_folder: Path) -> None:
-    """Do nothing: a site's files do not depend on where its folder is."""
+def finish_restore(file: Path, _old_folder: Path) -> None:
+    """Mark the restored state, so that the site's sandbox cannot skip the recovery of the budget."""
+    run_as_owner(file.parent, type(None), lambda: _mark_state(HospitalSettings.read(file)))
 
 
 def upgrade(file: Path) -> dict[str, str]:
@@ -65,6 +67,7 @@ def _upgrade(file: Path) -> HospitalSettings:
     _upgrade_policy(settings.policy_file)
     if settings.has_kit:
         upgrade_kit(settings.kit)
+    _mark_state(settings)
     return init_hospital(file, None)
 
 
@@ -78,3 +81,11 @@ def _upgrade_policy(file: Path) -> None:
             f"{file} now requires differential privacy for every data set, and approves no task. Approve "
             "your tasks again with `collegium hospital approve`, and have your network do the same."
         )
+
+
+def _mark_state(settings: HospitalSettings) -> None:
+    """Give a log and a ledger that have no high-water marks their first ones."""
+    update_marks(settings.state_folder)
+    # The site and the doctor report an unusable ledger.
+    with suppress(PolicyRefusalError), consent.open_ledger(settings.state_folder):
+        pass

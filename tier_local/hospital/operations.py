@@ -425,17 +425,19 @@ class Hospital:
         """Return the ε spent by each task and in total, after verifying the egress log."""
         state = self.settings.state_folder
         with lock_egress_log(state) as log:
-            is_restored = (state / privacy_budget.RESTORED_FILE).exists()
+            is_restored = privacy_budget.needs_recovery(state)
             return privacy_budget.build_report(log.rows, self.read_policy(), needs_recovery=is_restored)
 
     def recover_privacy_budget(self, old_state: Path | None, later_tasks: Sequence[TaskSpec]) -> None:
-        """Let a restored site run private tasks again.
+        """Let a site work again after a restore, or after its egress log was damaged.
 
         Args:
             old_state: The replaced machine's state folder. None counts all approved tasks as fully spent.
             later_tasks: Further tasks to count so, which began after the backup.
         """
         state, policy = self.settings.state_folder, self.read_policy()
+        if old_state is None:
+            privacy_budget.replace_damaged_log(state)
         if not self.read_privacy_budget().needs_recovery:
             raise ConflictError("the privacy budget is up to date", "not_restored")
         if old_state is not None:

@@ -102,7 +102,10 @@ def recover(
     ] = None,
     config: ConfigOption = None,
 ) -> CommandResult:
-    """Bring the privacy budget up to date after a restore, so that private tasks can run again."""
+    """Bring the privacy budget up to date after a restore, so that private tasks can run again.
+
+    With --assume-spent, it also replaces an egress log that is damaged or was rolled back.
+    """
     specs = [spec for file in spec_files or () if (spec := read_spec_option(file))]
     hospital = open_hospital(config)
     if assume_spent == (old_state is not None) or (specs and old_state):
@@ -136,7 +139,7 @@ def _open_report(path: Path) -> Iterator[TextIO]:
 
 def _describe_budget(report: "BudgetReport") -> Iterator[str]:
     if report.needs_recovery:
-        yield "These values are from a backup. Run `collegium hospital privacy recover`."
+        yield "These values lack the latest charges. Run `collegium hospital privacy recover`."
     if not report.tasks:
         yield "No privacy budget has been spent."
     for task in report.tasks:

@@ -12,7 +12,9 @@ import shutil
 import socket
 import subprocess
 import sys
+import threading
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
@@ -32,6 +34,8 @@ from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
+from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
+from tier_local.site.policy.privacy_budget import update_marks
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.launcher import serve_launches
 
@@ -45,6 +49,7 @@ _STARTUP_SECONDS = 20.0
 """An exit this soon after the first start indicates a permanent problem, such as a port in use."""
 _RESTART_SECONDS = 5.0
 _DAY_SECONDS = 86_400.0
+_MARKS_INTERVAL_SECONDS, _MARKS_TIMEOUT_SECONDS = 600.0, 60.0
 
 
 def serve(kit: Kit) -> None:
@@ -67,6 +72,7 @@ def serve(kit: Kit) -> None:
         (kit.folder / _LOCK_FILE).open("a+b") as lock,
         serve_launches(plan) as launcher_environment,
         relay_to_server(kit) as relay_environment,
+        _maintain_marks(kit),
     ):
         _acquire_lock(lock, kit)
         kit.update_storage_paths()
@@ -85,6 +91,30 @@ def serve(kit: Kit) -> None:
             signals.sleep(_RESTART_SECONDS)
             if signals.should_stop:
                 return
+
+
+@contextlib.contextmanager
+def _maintain_marks(kit: Kit) -> Iterator[None]:
+    """Mark a site's state before its sandbox starts, and regularly remove the marks that it piles up."""
+    if kit.role is not Role.SITE:
+        yield
+        return
+    state_folder = SiteFile.load(kit.site_files_folder, kit.name).state_folder
+    is_marked, should_stop = threading.Event(), threading.Event()
+
+    def repeat() -> None:
+        update_marks(state_folder)
+        is_marked.set()
+        while not should_stop.wait(_MARKS_INTERVAL_SECONDS):
+            update_marks(state_folder)
+
+    # In a thread, because the site can hold the log's lock for ever.
+    threading.Thread(target=repeat, name="marks", daemon=True).start()
+    is_marked.wait(_MARKS_TIMEOUT_SECONDS)
+    try:
+        yield
+    finally:
+        should_stop.set()
 
 
 def _run(
@@ -198,6 +228,12 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     Raises:
         InvalidInputError: A site's kit lacks the site's settings.
     """
+    if kit.role is Role.SITE:
+        state_folder = SiteFile.load(kit.site_files_folder, kit.name).state_folder
+        state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # It needs a rule of its own. If something else is in its place, the site logs that.
+        with contextlib.suppress(FileExistsError):
+            (state_folder / CHECKPOINTS_FOLDER).mkdir(mode=0o700)
     profile = build_kit_profile(kit)
     make_workspace(kit, profile)
     scratch = str(scratch_folder(kit))

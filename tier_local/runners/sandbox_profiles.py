@@ -14,6 +14,7 @@ from tier_local.data.records import RECORD_FILES
 from tier_local.devices import may_use_gpu
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.provisioning.members import find_members_folder
+from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.settings import SiteFile
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
@@ -43,12 +44,17 @@ def build_site_profile(site: SiteFile) -> Sandbox:
     """Return a site's sandbox rules: read its data, models and policy, write its state, use its device.
 
     It has no network of its own. Its supervisor relays its connections to the server and to remote workers.
+    In its state it can remove no folder but checkpoints, which protects the high-water marks (see `marks`).
     """
     # Local workers start inside this sandbox, so it must permit all that theirs does.
     plan, gpus = site.worker_plan, may_use_gpu(site.local_device)
+    checkpoints = site.state_folder / CHECKPOINTS_FOLDER
+    # A symlink would be the site's own work, and would let it write to the target.
+    has_checkpoints = checkpoints.is_dir() and not checkpoints.is_symlink()
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()),
-        write=(site.state_folder,),
+        write=(site.state_folder, checkpoints) if has_checkpoints else (site.state_folder,),
+        keep_folders=(site.state_folder,),
         loopback_only=True,
         gpus=gpus,
         nccl=gpus and plan is not None and plan.build_sandbox().nccl,

@@ -28,7 +28,7 @@ from tier_local.privacy.votes import release_loss_sums
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
-from tier_local.site.policy.privacy_budget import RESTORED_FILE, TaskAccount
+from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
 from tier_local.site.policy.schema import Policy
 from tier_local.site.records import Dataset, Part, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
@@ -300,10 +300,10 @@ class _Private(Mechanism):
         return dataset.filter(is_free)
 
     def _open_account(self, policy: Policy, log: EgressLog) -> TaskAccount:
-        if (self._scope.site.state_folder / RESTORED_FILE).exists():
+        if needs_recovery(self._scope.site.state_folder):
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
-                "the site was restored from a backup; run `collegium hospital privacy recover`",
+                "the egress log was restored or replaced; run `collegium hospital privacy recover`",
             )
         return TaskAccount(log, policy, self._scope.spec.digest, self._settings)
 

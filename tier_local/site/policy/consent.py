@@ -9,6 +9,7 @@ Invariants:
 * A use is on disk before the reply is sent.
 * Uses and withdrawals are serialized: either the withdrawal reports the use, or the use is refused.
 * Without the ledger's key all work is refused, because withdrawn records could not be recognized.
+* Likewise if the key was replaced or withdrawals have disappeared, which high-water marks show (see `marks`).
 """
 
 import hashlib
@@ -23,10 +24,12 @@ from pathlib import Path
 from typing import Literal
 
 from collegium.system.files import atomic_write
+from contracts.digests import sha256_digest
 from contracts.job import JobKind
 from tier_local.data.records import Record, normalize_patient_id
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
+from tier_local.site.policy.marks import MARKS_FOLDER, Mark, Marks
 
 Use = JobKind | Literal["personalize"]
 LEDGER_FILE = "records.sqlite"
@@ -36,6 +39,8 @@ _HASH_BYTES = 16
 _LOCK_TIMEOUT_S = 60.0
 _PATIENT_HASH_VERSION = 2
 """Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
+_MARKED_COLUMNS = {"key": "fingerprint", "withdrawn": "hash", "withdrawn_patients": "hash"}
+"""The tables that only grow, and whose loss would bring withdrawn records back."""
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
@@ -79,6 +84,7 @@ class ConsentLedger:
 
     def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
         self._database, self._key = database, key
+        self._added: dict[str, set[bytes]] = {table: set() for table in _MARKED_COLUMNS}
 
     def hash_records(self, records: Iterable[Record]) -> set[bytes]:
         """Return the HMACs that identify patient records in the consent database."""
@@ -133,6 +139,7 @@ class ConsentLedger:
     def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
         """Mark records as withdrawn, given their hashes from `hash_records`, so no later job uses them."""
         rows = [(each, now_unix_s) for each in hashes]
+        self._added["withdrawn"] |= hashes
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 
     def hash_patient(self, identifier: str) -> bytes:
@@ -152,6 +159,7 @@ class ConsentLedger:
     def withdraw_patients(self, patients: Iterable[bytes], now_unix_s: int) -> None:
         """Exclude all present and future records of these patients, given by their keyed hashes."""
         rows = [(each, now_unix_s) for each in patients]
+        self._added["withdrawn_patients"].update(each for each, _ in rows)
         self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
         if rows:
             self._database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
@@ -253,6 +261,27 @@ class ConsentLedger:
                 raise PolicyRefusalError(Rule.CONSENT, f"{file} has another key than this site's ledger")
             self._add_private_uses(rows)
 
+    def verify(self, marks: Marks) -> list[Mark]:
+        """Return the marks for the key and the withdrawals as they are now.
+
+        Raises:
+            ValueError: They lack something that `marks` cover, or that this transaction has added.
+        """
+        return [mark for table in _MARKED_COLUMNS if (mark := self._verify_table(table, marks)).length]
+
+    def _verify_table(self, table: str, marks: Marks) -> Mark:
+        query = f"SELECT {_MARKED_COLUMNS[table]} FROM {table} ORDER BY rowid"  # constant names
+        values, sequence = [each for (each,) in self._database.execute(query)], f"ledger-{table}"
+
+        def find_digest(length: int) -> str | None:
+            return sha256_digest(b" ".join(values[:length])) if length <= len(values) else None
+
+        # A site's process can also change the schema, so that an insertion is ignored or undone.
+        is_whole = all(isinstance(each, bytes) for each in values) and self._added[table].issubset(values)
+        if not is_whole or marks.find_violation(sequence, find_digest):
+            raise ValueError(f"the table {table} has lost entries")
+        return Mark(sequence, len(values), sha256_digest(b" ".join(values)))
+
     def _add_private_uses(self, rows: Iterable[tuple[str, bytes, str]]) -> None:
         self._database.executemany("INSERT OR IGNORE INTO private_uses VALUES (?, ?, ?)", rows)
 
@@ -288,7 +317,8 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
     meanwhile. Commits durably when the block ends, and rolls back if it raises.
 
     Raises:
-        PolicyRefusalError: The ledger cannot be read or written, or its key is missing or wrong.
+        PolicyRefusalError: The ledger cannot be read or written, has lost withdrawals, or its key is missing
+            or wrong.
     """
     file = folder / LEDGER_FILE
     try:
@@ -296,10 +326,31 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
         file.touch(mode=0o600)
         with closing(sqlite3.connect(file, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
             database.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {_TABLES}")
-            yield ConsentLedger(database, _load_or_create_key(database, folder / KEY_FILE))
+            ledger, marks = (
+                ConsentLedger(database, _load_or_create_key(database, folder / KEY_FILE)),
+                Marks(folder),
+            )
+            _require_marks(ledger, marks, folder)
+            yield ledger
+            newest = _require_marks(ledger, marks, folder)
             database.execute("COMMIT")
+        # After a kill at this point, the next transaction adds them.
+        for mark in newest:
+            marks.advance(mark)
     except (OSError, sqlite3.Error) as error:
         raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
+
+
+def _require_marks(ledger: ConsentLedger, marks: Marks, folder: Path) -> list[Mark]:
+    try:
+        return ledger.verify(marks)
+    except ValueError as error:
+        raise PolicyRefusalError(
+            Rule.CONSENT,
+            f"{folder / LEDGER_FILE} was deleted, rolled back or edited: {error}. Pause the site, put the "
+            f"latest backup's ledger back, delete {folder / MARKS_FOLDER}/ledger-*, and repeat all "
+            "later opt-outs",
+        ) from None
 
 
 def _split_hashes(joined: bytes) -> Iterator[bytes]:

@@ -8,8 +8,9 @@ leave inconsistent. These invariants hold wherever the process is killed:
 * A partial last line was never acted on, and is dropped before the next row is written.
 * A log that fails verification accepts no more rows, so nothing can be sent.
 
-`head.json` holds the newest row's number and hash, which exposes truncation. Anyone who can write both files
-can rewrite the log, so the head's hash should regularly be copied off the machine.
+`head.json` holds the newest row's number and hash, which exposes truncation. So does a high-water mark, which
+the site's sandbox cannot take back (see `marks`). Anyone outside the sandbox who can write the folder can
+rewrite the log, so the head's hash should regularly be copied off the machine.
 """
 
 import os
@@ -39,9 +40,12 @@ from contracts.sanitize import describe_validation_error
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
+from tier_local.site.policy.marks import Mark, Marks
 
 LOG_FILE = "egress.jsonl"
 HEAD_FILE = "head.json"
+ROW_MARKS, TASK_MARKS = "egress", "private-task"
+"""The sequences of marks for the log's rows, and for the digests of the tasks that it has charged."""
 _LOCK_FILE = "lock"
 
 PayloadKind = Literal[
@@ -157,9 +161,9 @@ class _Head(LogModel):
 class EgressLog:
     """A verified, exclusively locked egress log. Obtain it from `lock_egress_log`."""
 
-    def __init__(self, folder: Path, descriptor: int, rows: list[EgressRow]) -> None:
+    def __init__(self, folder: Path, descriptor: int, rows: list[EgressRow], marks: Marks) -> None:
         self._folder, self._descriptor = folder, descriptor
-        self._rows = rows
+        self._rows, self._marks = rows, marks
 
     @property
     def rows(self) -> Sequence[EgressRow]:
@@ -172,7 +176,7 @@ class EgressLog:
         return max((row.entry.time_unix_s for row in self._rows), default=0)
 
     def append(self, entry: Entry) -> EgressRow:
-        """Append an entry to the hash chain, fsync it, update `head.json`, and return the new row.
+        """Append an entry to the hash chain, fsync it, update the marks and `head.json`, and return the row.
 
         Raises:
             PolicyRefusalError: The log cannot be written.
@@ -181,6 +185,7 @@ class EgressLog:
         try:
             _write_all(self._descriptor, row.line().encode() + b"\n")
             os.fsync(self._descriptor)
+            _mark_rows(self._marks, [row])
             head = _Head(number=row.number, hash=row.hash)
             atomic_write(self._folder / HEAD_FILE, head.model_dump_json().encode())
         except OSError as error:
@@ -205,12 +210,21 @@ def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
             opened.callback(os.close, lock := os.open(folder / _LOCK_FILE, flags, 0o600))
             wait_for_lock(lock)
             opened.callback(os.close, descriptor := os.open(folder / LOG_FILE, flags | os.O_APPEND, 0o600))
-            data = (folder / LOG_FILE).read_bytes()
+            marks, data = Marks(folder), (folder / LOG_FILE).read_bytes()
             rows = _get_verifier(folder).verify(data)
+            if tampering := _check_marks(marks, rows):
+                raise ValueError(tampering[0].sentence)
             _drop_partial_line(folder, descriptor, data)
-        except (OSError, ValueError) as error:
+            if rows and Mark(ROW_MARKS, rows[-1].number, rows[-1].hash) not in marks.select(ROW_MARKS):
+                # Its writer was killed, perhaps before the row was on disk, or the log is a copy.
+                os.fsync(descriptor)
+            _mark_rows(marks, rows)
+        except OSError as error:
             raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}") from error
-        yield EgressLog(folder, descriptor, rows)
+        except ValueError as error:
+            remedy = "find the cause, then run `collegium hospital privacy recover --assume-spent`"
+            raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}; {remedy}") from error
+        yield EgressLog(folder, descriptor, rows, marks)
 
 
 def read_rows(folder: Path) -> tuple[EgressRow, ...]:
@@ -233,11 +247,37 @@ def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]
     """Check an egress log for edited, deleted, inserted or reordered rows, and return the findings.
 
     Verifies the hash chain of `rows`, and compares it with the newest row number and hash stored in
-    `folder/head.json`, which exposes truncation. The result is empty if the log is intact.
+    `folder/head.json` and with the high-water marks, which exposes truncation. The result is empty if the log
+    is intact.
 
     Raises:
+        OSError: The head file or the marks cannot be read.
         ValueError: The head file is malformed.
     """
+    return _check_head(folder, rows) or _check_marks(Marks(folder), rows)
+
+
+def _check_marks(marks: Marks, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
+    """Compare the marks with rows whose chain is intact."""
+    mark = marks.find_violation(
+        ROW_MARKS, lambda number: rows[number - 1].hash if 0 < number <= len(rows) else None
+    )
+    if mark is None:
+        return ()
+    if mark.length > len(rows):
+        sentence = f"the log has {len(rows)} rows, but once had {mark.length}"
+        return (Tampering("dropped", len(rows) + 1, mark.length, sentence),)
+    return (Tampering("replaced", mark.length, mark.length, f"row {mark.length} does not match its mark"),)
+
+
+def _mark_rows(marks: Marks, newest: Sequence[EgressRow]) -> None:
+    for task_digest in {each.task_digest for each in select_events(newest, PrivacyEvent)}:
+        marks.add(Mark(TASK_MARKS, 0, task_digest))
+    if newest:
+        marks.advance(Mark(ROW_MARKS, newest[-1].number, newest[-1].hash))
+
+
+def _check_head(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
     head = _read_head(folder)
     if head is None:
         # A crash can leave a single row without a head file; that is not tampering.
@@ -266,7 +306,7 @@ class _IncrementalVerifier:
         rows = self._extend(data)
         if rows is None:
             rows = list(_parse_rows(data))
-            if tampering := verify_log(self._folder, rows):
+            if tampering := _check_head(self._folder, rows):
                 raise ValueError(tampering[0].sentence)
         self._data, self._rows = data[: data.rfind(b"\n") + 1], rows
         return rows.copy()

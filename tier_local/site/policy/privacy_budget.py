@@ -8,12 +8,15 @@ counts are kept, for which the first charge for training pays. The server can ti
 covers only `MAX_FREE_RETRIES` further ones.
 
 A backup lacks all later charges. It therefore contains `RESTORED_FILE`, which stops private tasks until
-`recover_from_state` or `assume_spent` has brought the budget up to date.
+`recover_from_state` or `assume_spent` has brought the budget up to date. A mark keeps the site's sandbox from
+deleting that obligation with the file.
 """
 
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -37,9 +40,11 @@ from tier_local.site.policy.egress import (
     RetryEvent,
     select_events,
 )
+from tier_local.site.policy.marks import Mark, Marks
 from tier_local.site.policy.schema import ROOT_DATASET, Policy
 
 RESTORED_FILE = "restored-from-backup"
+_NEEDS_RECOVERY = Mark("needs-recovery", 0, ZERO_DIGEST)
 _USES: dict[JobKind, str] = {"train": "steps", "evaluate": "votes", "statistics": "statistics jobs"}
 _RESULT_KINDS = ("adapter", "gradient", "loss_sums", "statistics")
 
@@ -241,6 +246,37 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
     )
 
 
+def needs_recovery(state_folder: Path) -> bool:
+    """Return whether a site's log may lack charges, because it is a backup's or replaces a damaged one."""
+    is_marked = bool(Marks(state_folder).select(_NEEDS_RECOVERY.sequence))
+    return is_marked or (state_folder / RESTORED_FILE).exists()
+
+
+def update_marks(state_folder: Path) -> None:
+    """Mark a log that came from a backup or an earlier version, and remove the marks that are obsolete.
+
+    A log that is unusable is left to the site, which refuses all work and says why.
+    """
+    with suppress(PolicyRefusalError, OSError), egress.lock_egress_log(state_folder):
+        if (state_folder / RESTORED_FILE).exists():
+            Marks(state_folder).add(_NEEDS_RECOVERY)
+
+
+def replace_damaged_log(state_folder: Path) -> None:
+    """If a site's egress log is unusable, move it aside, and start one whose budget needs recovery."""
+    with suppress(PolicyRefusalError), egress.lock_egress_log(state_folder):
+        return
+    marks = Marks(state_folder)
+    marks.add(_NEEDS_RECOVERY)
+    aside = Path(tempfile.mkdtemp(prefix="damaged-log-", dir=state_folder))
+    for name in (egress.LOG_FILE, egress.HEAD_FILE):
+        with suppress(FileNotFoundError):
+            (state_folder / name).rename(aside / name)
+    # The new log continues no backup's.
+    (state_folder / RESTORED_FILE).unlink(missing_ok=True)
+    marks.remove(marks.select(egress.ROW_MARKS))
+
+
 def recover_from_state(state_folder: Path, newer_folder: Path) -> None:
     """Bring a restored site's budget up to date from the state folder of the machine that it replaces.
 
@@ -254,9 +290,11 @@ def recover_from_state(state_folder: Path, newer_folder: Path) -> None:
     except (OSError, ValueError) as error:
         raise InvalidInputError(f"cannot use the egress log in {newer_folder}: {error}") from error
     with egress.lock_egress_log(state_folder) as log:
+        if not (state_folder / RESTORED_FILE).exists():
+            raise InvalidInputError("the site does not know which backup its log is from: use --assume-spent")
         backed_up = (state_folder / RESTORED_FILE).read_text()
         hashes = [ZERO_DIGEST, *(row.hash for row in newer)]
-        if (newer_folder / RESTORED_FILE).exists() or backed_up not in hashes:
+        if needs_recovery(newer_folder) or backed_up not in hashes:
             raise InvalidInputError(f"the egress log in {newer_folder} does not continue the backup's")
         if _list_charges(newer) and not (newer_folder / consent.LEDGER_FILE).exists():
             raise InvalidInputError(
@@ -270,17 +308,33 @@ def recover_from_state(state_folder: Path, newer_folder: Path) -> None:
             known[text := row.entry.model_dump_json()] -= 1
             if known[text] < 0:
                 log.append(row.entry)
-        (state_folder / RESTORED_FILE).unlink()
+        _finish_recovery(state_folder)
 
 
 def assume_spent(state_folder: Path, policy: Policy, specs: Iterable[TaskSpec]) -> None:
-    """Bring a restored site's budget up to date by charging in full `specs` and all tasks in its log."""
+    """Bring a site's budget up to date by charging in full `specs` and all tasks in its log.
+
+    Raises:
+        InvalidInputError: A damaged log had charged a task that is not among them.
+    """
     with egress.lock_egress_log(state_folder) as log:
         tasks = {each.task_digest: each.settings for each in _list_charges(log.rows).values()}
         tasks |= {spec.digest: spec.privacy for spec in specs if spec.privacy is not None}
+        charged = {each.digest for each in Marks(state_folder).select(egress.TASK_MARKS)}
+        if unknown := sorted(charged - tasks.keys()):
+            raise InvalidInputError(
+                f"the lost log had charged {', '.join(unknown)}: get each task.json from the network, "
+                "and name it with --spec"
+            )
         for digest, settings in tasks.items():
             TaskAccount(log, policy, digest, settings).exhaust(max(int(time.time()), log.newest_unix_s))
-        (state_folder / RESTORED_FILE).unlink()
+        _finish_recovery(state_folder)
+
+
+def _finish_recovery(state_folder: Path) -> None:
+    marks = Marks(state_folder)
+    marks.remove(marks.select(_NEEDS_RECOVERY.sequence))
+    (state_folder / RESTORED_FILE).unlink(missing_ok=True)
 
 
 def _list_charges(rows: Sequence[EgressRow]) -> dict[int, PrivacyEvent]:

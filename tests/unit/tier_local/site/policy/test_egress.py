@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -33,6 +34,7 @@ from tier_local.site.policy.egress import (
     read_rows,
     verify_log,
 )
+from tier_local.site.policy.marks import MARKS_FOLDER
 
 TASK = "0x" + "11" * 32
 
@@ -159,6 +161,35 @@ def test_deleted_log_is_detected(folder: Path) -> None:
     assert_refused(folder)
 
 
+@pytest.mark.parametrize("rows_left", [0, 3, 6])
+def test_a_consistent_other_log_is_detected_by_the_marks(
+    folder: Path, tmp_path: Path, rows_left: int
+) -> None:
+    with lock_egress_log(other := tmp_path / "other") as log:
+        for _ in range(rows_left):
+            log.append(training_event())
+    for name in (LOG_FILE, HEAD_FILE):
+        (folder / name).unlink()
+    shutil.copytree(other, folder, dirs_exist_ok=True)
+    assert verify_findings(folder) == [
+        ("replaced", 6, 6) if rows_left == 6 else ("dropped", rows_left + 1, 6)
+    ]
+    assert_refused(folder)
+
+
+def test_a_log_without_marks_gets_one(folder: Path) -> None:
+    (mark,) = (folder / MARKS_FOLDER).iterdir()
+    shutil.rmtree(folder / MARKS_FOLDER)
+    with lock_egress_log(folder):
+        assert mark.is_dir()
+
+
+def test_symlinked_marks_are_rejected(tmp_path: Path, folder: Path) -> None:
+    (folder / MARKS_FOLDER).rename(tmp_path / "elsewhere")
+    (folder / MARKS_FOLDER).symlink_to(tmp_path / "elsewhere")
+    assert_refused(folder)
+
+
 def test_reordered_rows_are_detected(folder: Path) -> None:
     kept = lines(folder)
     write_lines(folder, [kept[0], kept[2], kept[1], *kept[3:]])
@@ -257,7 +288,7 @@ _REAL_REPLACE = Path.replace
 
 
 @pytest.mark.parametrize("after", [False, True])
-@pytest.mark.parametrize("deadly", range(5))
+@pytest.mark.parametrize("deadly", range(7))
 @pytest.mark.parametrize("rows_before", [0, 1, 2])
 def test_crash_at_any_write_never_undercounts(
     tmp_path: Path,
@@ -296,7 +327,7 @@ def test_crash_injection_covers_every_write(
     calls_made = kill_at_call(99, False)
     with lock_egress_log(folder) as log:
         log.append(training_event())
-    assert calls_made == ["ftruncate", "write", "fsync", "fsync", "replace"]
+    assert calls_made == ["ftruncate", "write", "fsync", "fsync", "fsync", "replace"]
 
 
 def test_a_row_is_on_the_disk_before_append_returns(
@@ -306,7 +337,7 @@ def test_a_row_is_on_the_disk_before_append_returns(
     with lock_egress_log(tmp_path) as log:
         calls_made.clear()
         log.append(training_event())
-        assert calls_made == ["write", "fsync", "fsync", "replace"]
+        assert calls_made == ["write", "fsync", "fsync", "fsync", "fsync", "replace"]
 
 
 @pytest.mark.parametrize("torn", ['{"', '{"number": 7}', "\x00\x00\x00", "x" * 5000])
