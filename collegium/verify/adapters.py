@@ -98,30 +98,38 @@ class ArtifactChecks:
         )
         self._check_parent(_Artifact("the initial adapter", digest))
 
-    def check_proposal(
-        self, round_number: int, parent_digest: str, node: str, digest: str, *, accepted: bool
-    ) -> None:
-        """Check a proposal's file against its on-chain digest and, if accepted, the task's file format.
-
-        An adapter that was not accepted may be missing or malformed, since that may be the reason. If it is
-        missing, it is noted as unchecked; if it is stored, it must still match its digest.
+    def check_accepted(self, round_number: int, parent_digest: str, node: str, digest: str) -> None:
+        """Check an accepted proposal's file against its on-chain digest and the task's file format.
 
         Args:
             round_number: The round of the proposal.
             parent_digest: The digest of the model that the round started from.
             node: The proposer's address.
             digest: The proposal file's digest on chain.
-            accepted: Whether the voters accepted it.
 
         Raises:
-            MismatchError: The stored bytes have another digest, or an accepted adapter is unusable.
+            MismatchError: The file is missing, has another digest, or is unusable.
         """
-        if not accepted:
-            artifact = _Artifact("the adapter that was not accepted", digest, round_number, node)
-            self._check_optional(artifact, self._proposal_bytes + _SPARE_BYTES)
-        elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
+        if not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
             self._load_proposal(self._load_parent(parent_digest, round_number), digest, round_number, node)
             self._cache.put(inputs, digest)
+
+    def check_unaccepted(self, round_number: int, node: str, digest: str, *, has_expired: bool) -> None:
+        """Check the digest of a proposal that was not accepted, if its file is stored.
+
+        No result depends on the file. It may be missing or malformed, since that may be why it was refused.
+
+        Args:
+            round_number: The round of the proposal.
+            node: The proposer's address.
+            digest: The proposal file's digest on chain.
+            has_expired: Whether the appeal period is over. Until then, a missing file is noted as unchecked.
+
+        Raises:
+            MismatchError: The stored bytes have another digest.
+        """
+        artifact = _Artifact("the adapter that was not accepted", digest, round_number, node)
+        self._check_optional(artifact, self._proposal_bytes + _SPARE_BYTES, is_expected=not has_expired)
 
     def check_report(self, round_number: int, node: str, digest: str) -> None:
         """Check that a proposal's training report matches its on-chain digest. Its content is not checked.
@@ -240,13 +248,14 @@ class ArtifactChecks:
             raise artifact.mismatch(expected, f"{len(data)} bytes")
         return data
 
-    def _check_optional(self, artifact: _Artifact, max_bytes: int) -> None:
+    def _check_optional(self, artifact: _Artifact, max_bytes: int, *, is_expected: bool = True) -> None:
         if self._cache.get(inputs := ("bytes", artifact.digest)):
             return
         data = self._source.read(artifact.digest, max_bytes=max_bytes)
         fact = format_fact(artifact.name, artifact.round, artifact.node)
         if data is None:
-            self._compare.note_unchecked(f"{fact} is not among the artifacts")
+            if is_expected:
+                self._compare.note_unchecked(f"{fact} is not among the artifacts")
         elif len(data) > max_bytes:
             self._compare.note_unchecked(f"{fact} is larger than {max_bytes} bytes")
         else:

@@ -94,12 +94,12 @@ class HttpSource:
             raise ArtifactSourceError(f"the artifact URL is unusable: {error}") from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """Download up to ``max_bytes + 1`` bytes of an artifact; return None if the hub responds with 404.
+        """Download up to ``max_bytes + 1`` bytes of an artifact; return None if the hub does not have it.
 
         The digest is not checked. The extra byte lets the caller detect an oversized artifact.
 
         Raises:
-            ArtifactSourceError: The download failed or timed out, or the status is neither 200 nor 404.
+            ArtifactSourceError: The download failed or timed out, or the status is not 200, 404 or 410.
         """
         what = f"artifact {digest} from the store at {self._host}"
         give_up = time.monotonic() + self._timeout_s
@@ -110,7 +110,7 @@ class HttpSource:
                 tempfile.TemporaryFile() as file,
                 self._client.stream("GET", f"/v1/artifacts/{digest}") as response,
             ):
-                if response.status_code == httpx.codes.NOT_FOUND:
+                if response.status_code in (httpx.codes.NOT_FOUND, httpx.codes.GONE):
                     return None
                 if response.status_code != httpx.codes.OK:
                     raise ArtifactSourceError(f"{what} cannot be read: HTTP {response.status_code}")

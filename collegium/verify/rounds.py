@@ -327,8 +327,8 @@ class RoundChecks:
         try:
             for each in self.view.proposals:
                 if each.accepted:
-                    self._artifacts.check_proposal(
-                        self._number, self.view.parent_digest, each.node, each.adapter_digest, accepted=True
+                    self._artifacts.check_accepted(
+                        self._number, self.view.parent_digest, each.node, each.adapter_digest
                     )
         except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or not self._has_unproven:
@@ -414,10 +414,12 @@ class RoundChecks:
         Raises:
             MismatchError: The state or a digest differs.
         """
+        now_unix_s = self._facts.blocks[self._facts.block].time_unix_s
+        has_expired = self.view.phase.closed and now_unix_s >= self.view.closed_unix_s + self._terms.appeal_s
         for each in self.view.proposals:
             if not each.accepted:
-                self._artifacts.check_proposal(
-                    self._number, self.view.parent_digest, each.node, each.adapter_digest, accepted=False
+                self._artifacts.check_unaccepted(
+                    self._number, each.node, each.adapter_digest, has_expired=has_expired
                 )
         # A round is voided by a later event, so that flag is compared at the end of the task.
         shown = replace(self._facts.rounds[self._number], is_voided=False)

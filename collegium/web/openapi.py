@@ -32,6 +32,7 @@ _PROBLEMS = {
     404: ("not_found", "The resource does not exist, or has not been indexed yet."),
     408: ("too_slow", "The body did not arrive in time."),
     409: ("wrong_phase", "The request conflicts with the current state."),
+    410: ("proposal_deleted", "A proposal that was not accepted is deleted after the appeal period."),
     412: ("precondition_failed", "The resource has changed since the caller read it."),
     413: ("too_large", "The body is larger than the limit."),
     414: ("head_too_large", "The URL is too long, or has too many parameters."),

@@ -43,6 +43,7 @@ ContentRangeHeader = Annotated[
     status_code=HTTPStatus.CREATED,
     responses={
         200: {"model": ArtifactResponse, "description": "It is stored already."},
+        410: {},
         507: {},
         202: {"model": ArtifactResponse, "description": "Chunk stored; continue at `Upload-Offset`."},
     },
@@ -77,7 +78,7 @@ async def put_artifact(
     return ArtifactResponse(digest=digest, complete=progress.is_complete)
 
 
-@router.head("/{digest}", response_class=ClosingStream, responses=_BYTES)
+@router.head("/{digest}", response_class=ClosingStream, responses={**_BYTES, 410: {}})
 def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: Caller) -> Response:
     """Get an artifact's size. The permissions are the same as for downloading it."""
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
@@ -91,6 +92,7 @@ def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: Ca
         **_BYTES,
         206: {"content": _CONTENT, "description": "The range that was asked for."},
         304: {"description": "Not modified."},
+        410: {},
         416: {},
     },
 )

@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from collegium.web.errors import NotAllowedError
+from collegium.web.errors import NotAllowedError, NotFoundError
+from orchestrator.artifacts.expiry import find_expired_proposers
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadProgress, UploadRange
 from orchestrator.audit.queries import AuditRepository
@@ -11,6 +12,7 @@ from orchestrator.audit.service import mask_digest
 from orchestrator.audit.usage import UsageRepository, require_change_quota, require_within_quota
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
+from orchestrator.common.errors import ProposalDeletedError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
@@ -51,6 +53,7 @@ class ArtifactService:
             TooManyRequestsError: The caller's daily quota is used up.
             NotAllowedError: The caller is a node without a proposer's grant, or the grant is used up.
             TooLargeError: The artifact exceeds the size limit of the store or the grant.
+            ProposalDeletedError: It is an expired proposal.
             DigestMismatchError: The content does not match the digest.
             StorageFullError: The store is full.
         """
@@ -78,6 +81,7 @@ class ArtifactService:
             TooManyRequestsError: The caller's daily quota is used up.
             NotAllowedError: The caller is a node without a proposer's grant, or the grant is used up.
             TooLargeError: The artifact exceeds the size limit of the store or the grant.
+            ProposalDeletedError: It is an expired proposal.
             ConflictError: The offset is wrong, or too many uploads are unfinished.
             ChunkLengthError: The chunk is longer than announced.
             DigestMismatchError: The complete content does not match the digest.
@@ -96,8 +100,20 @@ class ArtifactService:
             usage = unit[UsageRepository].today(principal.account, now_unix_s)
             require_change_quota(usage.changes + 1, principal.role, now_unix_s)
             require_within_quota(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
+            proposers = find_expired_proposers(unit, digest)
+        # Training is deterministic, so a network may arrive at its own expired proposal again.
+        if proposers and principal.node not in proposers:
+            raise ProposalDeletedError(digest)
         if principal.node is not None:
             self.grants.authorize_upload(principal, digest, size_bytes)
+        if proposers:
+            # The grant now names the file, which revives it unless the grant's round is settled too.
+            self._require_unexpired(digest)
+
+    def _require_unexpired(self, digest: str) -> None:
+        with self.database.read() as unit:
+            if find_expired_proposers(unit, digest):
+                raise ProposalDeletedError(digest)
 
     def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
         """Audit an upload, also of an existing artifact whose first uploader died before being audited."""
@@ -115,7 +131,8 @@ class ArtifactService:
 
         Raises:
             NotAllowedError: It is not yet public on chain, and the caller may not read unpublished artifacts.
-            NotFoundError: It is not stored.
+            ProposalDeletedError: It was a proposal that has expired.
+            NotFoundError: It is not stored for another reason.
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
             with self.database.read() as unit:
@@ -127,4 +144,8 @@ class ArtifactService:
                 raise NotAllowedError(
                     "this artifact is not public: the chain does not name it", code="not_public_yet"
                 )
-        return self.store.size_bytes(digest)
+        try:
+            return self.store.size_bytes(digest)
+        except NotFoundError:
+            self._require_unexpired(digest)
+            raise

@@ -23,6 +23,19 @@ class WebhookRefusedError(UnprocessableError):
     code = "webhook_refused"
 
 
+class ProposalDeletedError(ApiError):
+    """A proposal was not accepted, and its file was deleted after the appeal period."""
+
+    code = "proposal_deleted"
+    status = HTTPStatus.GONE
+
+    def __init__(self, digest: str) -> None:
+        super().__init__(
+            f"the proposal {digest} was not accepted, so the hub keeps it only until the appeal period ends; "
+            "verification does not need it"
+        )
+
+
 class StorageFullError(ApiError):
     """The store's quota is used up, or its disk is full."""
 

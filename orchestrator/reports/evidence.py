@@ -51,7 +51,7 @@ class EvidenceService:
             try:
                 yield digest, self.artifacts.chunks(digest)
             except NotFoundError:
-                continue  # A network may withhold a report; the verifier lists what is missing.
+                continue  # An expired proposal, or a withheld report. The verifier judges what is missing.
 
     def _named(self, task: TaskState) -> Iterator[str]:
         """Yield only digests that are public on chain, never those of proposals that are still sealed."""

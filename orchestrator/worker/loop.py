@@ -69,7 +69,7 @@ class Worker:
         webhooks: Delivers events to webhook receivers.
         lease: Ensures that only one of several workers is active.
         rpc_health: Checks the RPC endpoints.
-        retention: Deletes unreferenced artifacts.
+        retention: Deletes expired proposals and unreferenced artifacts.
         maintenance: Deployment-specific work, called in every iteration.
         audit_check: Periodically verifies the audit log.
         artifacts: The store from which new task specs are read.
@@ -136,7 +136,7 @@ class Worker:
 
         An iteration indexes the chain, queues and sends the contract calls that are due, starts round
         coordinators and delivers webhooks. Periodically it also checks the RPC endpoints and the audit log,
-        and deletes expired rows and unreferenced artifacts.
+        and deletes expired rows and artifacts.
 
         Returns:
             Whether a contract call was queued, in which case the next iteration should follow soon.
@@ -235,7 +235,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         webhooks=WebhookDeliveries(database, receivers, outlet.key, clock) if outlet.key else None,
         lease=lease,
         rpc_health=RpcHealthCheck(database, clock, endpoints, deployment, settings.confirmations),
-        retention=RetentionService(database, artifacts, clock, retention_s) if retention_s else None,
+        retention=RetentionService(database, artifacts, clock, retention_s),
         audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=artifacts,
         # Only an iteration renews the lease.

@@ -1,15 +1,16 @@
-"""Garbage collection of artifacts that nothing references.
+"""Deletion of expired proposals (see ``artifacts.expiry``), and of artifacts that nothing references.
 
-An artifact is never deleted while the chain, a governance action, an intent, an evaluation or a task template
-references it. Unreferenced artifacts come from proposals that were never submitted or tasks that were never
-created. Every deletion is written to the audit log.
+Unreferenced artifacts come from proposals that were never submitted or tasks that were never created.
+Deletions are written to the audit log.
 """
 
 import logging
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from collegium.web.audit_context import AuditAction, AuditContext
 from collegium.web.correlation import new_correlation_id
+from orchestrator.artifacts.expiry import is_unneeded, iter_unaccepted
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import mask_digest
@@ -28,17 +29,18 @@ PARTIAL_UPLOAD_RETENTION_S = 24 * 3600
 _NEWEST_BLOCK_S = 24 * 3600
 REMOVAL = "remove_artifact"
 """The operation name of an artifact's deletion in the audit log."""
+_Rule = Callable[[UnitOfWork, str], bool]
 
 
 @dataclass(frozen=True)
 class RetentionService:
-    """Deletes unreferenced artifacts.
+    """Deletes expired proposals and unreferenced artifacts.
 
     Args:
         database: Holds the references and the audit log.
         artifacts: The artifact store.
         clock: Time source.
-        retention_s: Minimum time since an artifact's last upload before it may be deleted.
+        retention_s: Time from an unreferenced artifact's last upload to its deletion; 0 keeps it.
     """
 
     database: Database
@@ -47,7 +49,7 @@ class RetentionService:
     retention_s: int
 
     def sweep(self) -> list[str]:
-        """Delete old unreferenced artifacts and stale partial uploads; return the deleted digests.
+        """Delete expired proposals, old unreferenced artifacts and stale uploads; return the digests.
 
         Interrupted removals are undone first. Nothing is deleted unless a block from the last 24 hours is
         indexed, because an outdated copy of the chain's state could miss references.
@@ -62,27 +64,45 @@ class RetentionService:
             logger.info("skipping artifact cleanup: no block from the last 24 hours is indexed")
             return []
         self.artifacts.remove_stale_uploads(now_unix_s - PARTIAL_UPLOAD_RETENTION_S)
-        before_unix_s = now_unix_s - self.retention_s
-        old = [
-            each for each in self.artifacts.list_unused_since(before_unix_s) if not self._is_referenced(each)
-        ]
-        if removed := [digest for digest in old if self._remove(digest, before_unix_s)]:
-            logger.info("deleted %d unreferenced artifacts", len(removed))
+        # A later upload may belong to a round that is not indexed yet.
+        indexed_unix_s = last.timestamp_unix_s
+        stored = set(self.artifacts.list_unused_since(indexed_unix_s))
+        with self.database.read() as unit:
+            unaccepted = sorted(stored.intersection(iter_unaccepted(unit)))
+        removed = self._remove_all(unaccepted, _has_expired, indexed_unix_s)
+        if self.retention_s:
+            before_unix_s = now_unix_s - self.retention_s
+            old = self.artifacts.list_unused_since(before_unix_s)
+            removed += self._remove_all(old, lambda unit, each: not is_referenced(unit, each), before_unix_s)
+        if removed:
+            logger.info("deleted %d expired proposals and unreferenced artifacts", len(removed))
         return removed
 
-    def _is_referenced(self, digest: str) -> bool:
-        with self.database.read() as unit:
-            return is_referenced(unit, digest)
+    def _remove_all(self, digests: Iterable[str], may_go: _Rule, before_unix_s: int) -> list[str]:
+        def is_candidate(digest: str) -> bool:
+            with self.database.read() as unit:
+                return may_go(unit, digest)
 
-    def _remove(self, digest: str, before_unix_s: int) -> bool:
+        candidates = list(filter(is_candidate, digests))
+        return [digest for digest in candidates if self._remove(digest, may_go, before_unix_s)]
+
+    def _remove(self, digest: str, may_go: _Rule, before_unix_s: int) -> bool:
         # The write lock keeps a new reference from being added meanwhile.
         with self.database.write() as unit:
-            if is_referenced(unit, digest) or not self.artifacts.remove_if_unused(digest, before_unix_s):
+            if not may_go(unit, digest) or not self.artifacts.remove_if_unused(digest, before_unix_s):
                 return False
             action = AuditAction(REMOVAL, new_correlation_id(), body_digest=mask_digest(digest))
             attempt = AuditContext(lambda: action, principal="retention", role="host")
             unit[AuditRepository].append(attempt.entry("done", self.clock.now_unix_s()))
         return True
+
+
+def _has_expired(unit: UnitOfWork, digest: str) -> bool:
+    # An evaluation does not keep a proposal, but a task that is still being prepared does.
+    return is_unneeded(unit, digest) and not (
+        unit[GovernanceActionRepository].references_digest(digest)
+        or unit[SpecRepository].references_digest(digest)
+    )
 
 
 def is_referenced(unit: UnitOfWork, digest: str) -> bool:
@@ -91,7 +111,7 @@ def is_referenced(unit: UnitOfWork, digest: str) -> bool:
         unit[ProjectionRepository].references_digest(digest)
         or unit[GovernanceActionRepository].references_digest(digest)
         # This includes the adapter and report of a sealed proposal.
-        or unit[OutboxRepository].references_digest(digest)
+        or bool(unit[OutboxRepository].find_rounds_by_digest(digest))
         or unit[EvaluationRepository].references_digest(digest)
         or unit[SpecRepository].references_digest(digest)
     )

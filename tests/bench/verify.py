@@ -44,7 +44,7 @@ def _measure(folder: Path) -> Row:
     def checked() -> tuple[ArtifactChecks, str]:
         checks = ArtifactChecks(source, Comparison(), spec_digest)
         for each in accepted:
-            checks.check_proposal(1, initial_adapter_digest, each.node, each.digest, accepted=True)
+            checks.check_accepted(1, initial_adapter_digest, each.node, each.digest)
         return checks, checks.aggregate_digest(1, initial_adapter_digest, accepted)
 
     checks, aggregate_digest = checked()

@@ -283,9 +283,27 @@ def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: Cha
     with changed(path, None):
         verdict = verify(history.driver, history.task)
     assert verdict.ok
-    (note,) = verdict.notes
-    assert verdict.facts_unchecked == 1
-    assert note.startswith(f"round {history.faulty}: {fact} of {broken.node}")
+    assert verdict.notes == ()
+
+
+def test_unaccepted_adapters_are_expected_only_during_the_appeal_period(
+    make_driver: Callable[..., ChainDriver],
+) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=1)
+    number = driver.open_round(task)
+    driver.play(task, number, RoundScript(harmful=frozenset(driver.view(task, number).proposers[:1])))
+    proposals = driver.view(task, number).proposals
+    (refused,) = (each for each in proposals if not each.accepted)
+    driver.path(refused.adapter_digest).unlink()
+    early = verify(driver, task)
+    assert (early.ok, early.facts_unchecked) == (True, 1)
+    driver.rpc("evm_increaseTime", APPEAL_S)
+    driver.rpc("evm_mine")
+    late = verify(driver, task)
+    assert (late.ok, late.facts_unchecked) == (True, 0)
+    driver.path(next(each for each in proposals if each.accepted).adapter_digest).unlink()
+    assert not verify(driver, task).ok
 
 
 # Colluding voters

@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 
 from collegium.verify import checks
 from collegium.verify.cli import app
+from contracts.digests import sha256_digest
 from tests.chain.driver import COUNCIL_LINE
 from tests.chain.history import ChainHistory
 from tests.chain.provider import tampering_proxy
@@ -97,12 +98,13 @@ def test_accepts_a_signers_file_and_several_endpoints(
 
 
 def test_unchecked_facts_are_counted(history: ChainHistory, command: Callable[..., Any]) -> None:
-    refused = history.driver.view(history.task, history.refused).proposals[0]
-    with changed(history.driver.path(refused.adapter_digest), None):
+    node = history.driver.view(history.task, history.refused).proposals[0].node
+    report = sha256_digest(f"report of {node} for {history.task}/{history.refused}".encode())
+    with changed(history.driver.path(report), None):
         result = command()
     assert result.exit_code == 0
     assert "facts agree, 1 " in result.stdout
-    assert re.search("checked: round 3:.*adapter.*not accepted", result.stdout)
+    assert re.search("checked: round 3:.*report", result.stdout)
 
 
 def test_wrong_fact_is_printed_and_exits_with_1(history: ChainHistory, command: Callable[..., Any]) -> None:

@@ -3,7 +3,10 @@
 import os
 import shutil
 import sys
+import threading
+import time
 from collections.abc import Collection
+from functools import cache
 from pathlib import Path
 
 from collegium.http.proxies import record_service_proxy
@@ -18,7 +21,8 @@ from tier_global.flower.key import read_public_flower_key
 from tier_global.flower.version import require_supported_flower
 from tier_global.keys import read_key
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import open_node_database, read_deployment
+from tier_global.node.factory import connect_chain, open_node_database, read_deployment
+from tier_global.node.round_folder import delete_settled_rounds
 from tier_global.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
 from tier_global.supernode.supervisor import (
     build_supernode_commands,
@@ -29,6 +33,7 @@ from tier_global.supernode.supervisor import (
 
 _SERVER = "the network's server"
 _SERVER_COMMAND = (sys.executable, "-P", "-m", "tier_local", "serve")
+_CLEAN_UP_EVERY_S = 3600.0
 
 
 def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
@@ -106,10 +111,18 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",
     }
+    threading.Thread(target=_clean_up_forever, args=(config,), name="clean-up", daemon=True).start()
     try:
         return supervise_node(commands | build_supernode_commands(config), environment)
     finally:
         shutil.rmtree(scratch_folder, ignore_errors=True)
+
+
+def _clean_up_forever(config: NodeConfig) -> None:
+    connect = cache(lambda: connect_chain(config))
+    while True:
+        delete_settled_rounds(config.state_folder, connect, time.time())
+        time.sleep(_CLEAN_UP_EVERY_S)
 
 
 def _node_command(command: str, file: Path) -> list[str]:

@@ -1,9 +1,11 @@
 """A node's working folder for one round: files by digest, inner job output, and stage locks.
 
 A task has one open round at a time, so the folders of its earlier rounds are deleted when work on a new round
-begins.
+begins. `delete_settled_rounds` covers a task that has ended, or gives the node no more work.
 """
 
+import logging
+import re
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
@@ -13,12 +15,39 @@ from pathlib import Path
 from collegium.system.clock import Clock
 from collegium.system.files import try_lock
 from contracts.traffic import Traffic
-from tier_global.errors import NodeRefusalError
+from tier_global.errors import NodeRefusalError, TierGlobalError
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.stages import Stage
 
 _LOCK_POLL_S = 0.2
 _FILES = "files"
+_ROUNDS = "rounds"
+
+log = logging.getLogger("collegium.node")
+
+
+def delete_settled_rounds(
+    state_folder: Path, connect: Callable[[], JsonRpcChainView], now_unix_s: float
+) -> None:
+    """Delete the folders of rounds whose appeal period is over, since they hold refused proposals too.
+
+    A folder whose round cannot be read from the chain is kept, with a warning.
+
+    Args:
+        state_folder: The node's state folder.
+        connect: Returns the node's view of the chain. Called only if there are folders.
+        now_unix_s: The current time.
+    """
+    for folder in (state_folder / _ROUNDS).glob("*"):
+        if name := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", folder.name):
+            try:
+                chain, task = connect(), int(name[1])
+                view = chain.round(task, int(name[2]))
+                if view.phase.closed and now_unix_s >= view.closed_unix_s + chain.task(task).terms.appeal_s:
+                    shutil.rmtree(folder)
+            except (TierGlobalError, OSError) as error:
+                log.warning("cannot clean up %s yet: %s", folder, error)
 
 
 class RoundFolder:
@@ -40,7 +69,7 @@ class RoundFolder:
         store: Store,
         on_transfer: Callable[[Traffic], None] = lambda _: None,
     ) -> None:
-        self._rounds = state_folder / "rounds"
+        self._rounds = state_folder / _ROUNDS
         self._task = task
         self._round = round_number
         self.path = self._rounds / f"{task}-{round_number}"

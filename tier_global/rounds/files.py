@@ -19,7 +19,7 @@ from contracts.task.parent import Parent, open_parent
 from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal, weigh_proposals
 from contracts.traffic import Traffic
 
-_MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
+_MISSING_FILE_CODES = ("not_found", "proposal_deleted", "wrong_bytes", "artifact_too_large")
 """Refusals that concern the file itself, as opposed to the caller or the timing."""
 
 

@@ -46,14 +46,14 @@ class AdapterCache:
 
     Attributes:
         files: For each site, its files by digest, least recently used first.
-        parents: For each site, the digest of the parent that those files belong to.
+        rounds: For each site, the parent's digest and the number of the round that those files belong to.
         aggregates: Cached files by recipe key. Sites that share a process compute each aggregate once.
     """
 
     files: defaultdict[tuple[str, Path], OrderedDict[str, _File]] = field(
         default_factory=lambda: defaultdict(OrderedDict)
     )
-    parents: dict[tuple[str, Path], str] = field(default_factory=dict)
+    rounds: dict[tuple[str, Path], tuple[str, int]] = field(default_factory=dict)
     aggregates: WeakValueDictionary[str, _File] = field(default_factory=WeakValueDictionary)
 
 
@@ -136,7 +136,7 @@ class AdapterLoader:
 
     @cached_property
     def _parent(self) -> _File:
-        """Fetch the parent. If it is a new one, drop the files of the previous round."""
+        """Fetch the parent. In a new round, drop the other files, which include refused proposals."""
         request, spec = self._request, self._spec
         # The egress log names `parent_digest`, so it is verified unless it also covers the outer optimizer's
         # momentum, which sites do not receive.
@@ -144,8 +144,9 @@ class AdapterLoader:
             request.job.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
         )
         digest = request.job.parent_digest if is_whole else request.adapter_digests.get(PARENT)
-        if self._cache.parents.get(self._owner) != request.job.parent_digest:
-            self._cache.parents[self._owner] = request.job.parent_digest
+        current = request.job.parent_digest, request.job.round_number
+        if self._cache.rounds.get(self._owner) != current:
+            self._cache.rounds[self._owner] = current
             for stale in [each for each in self._files if each != digest]:
                 del self._files[stale]
         return self._fetch(request.adapters[PARENT], spec.manifest.file_bytes, digest)

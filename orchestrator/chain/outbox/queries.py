@@ -157,12 +157,18 @@ class OutboxRepository(Repository):
             gas.setdefault(round_number, {})[kind] = int(used)
         return gas
 
-    def references_digest(self, digest: str) -> bool:
-        """Return whether an artifact's digest occurs in any outbox call, whatever the call's status."""
-        query = select(IntentRow.id).where(
+    def find_rounds_by_digest(self, digest: str) -> list[tuple[int | None, int | None]]:
+        """Return the task and round, if any, of the calls that contain a digest, whatever their status."""
+        query = select(IntentRow.task, IntentRow.round).where(
             as_type(IntentRow.payload, String).contains(digest, autoescape=True)
         )
-        return self._session.scalar(query.limit(1)) is not None
+        return list(self._session.execute(query.distinct()).tuples())
+
+    def list_adapter_digests(self, task: int, round_number: int) -> list[str]:
+        """Return the digests of the proposals that the hub was asked to relay in a round, opened or not."""
+        digest = IntentRow.payload["adapter_digest"].as_string()
+        query = select(digest).where(IntentRow.task == task, IntentRow.round == round_number)
+        return list(filter(None, self._session.scalars(query)))
 
     def gas_by_kind(self) -> dict[str, int]:
         """Return the total gas ever used, by kind of call."""

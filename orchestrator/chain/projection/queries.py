@@ -304,6 +304,14 @@ class ProjectionRepository(Repository):
         """Return the digests of all policies under which a node ever approved a task."""
         return self._documents.label_values(Label.POLICY, under=build_key(node))
 
+    def is_task_file(self, digest: str) -> bool:
+        """Return whether an artifact is a task's spec or initial adapter."""
+        return bool(self._documents.find(TaskState, {Label.ARTIFACT: digest}, limit=1))
+
+    def find_rounds_by_artifact(self, digest: str) -> list[RoundState]:
+        """Return the rounds that name an artifact as an opened proposal, its report, or an aggregate."""
+        return self._documents.find(RoundState, {Label.ARTIFACT: digest})
+
     def references_digest(self, digest: str) -> bool:
         """Return whether a task or round on chain refers to the artifact with this digest.
 

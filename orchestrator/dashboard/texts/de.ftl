@@ -753,7 +753,7 @@ summary-withdrawal = <strong>{ $n ->
     } von den widerrufenen Datensätzen betroffen.</strong>
 summary-withdrawal-none = <strong>Kein Vorschlag, der mit den widerrufenen Datensätzen trainiert wurde, wurde angenommen.</strong>
 published-proposals = Veröffentlichte Vorschläge
-published-proposals-stay = Die Vorschläge des Verbunds in diesen Runden wurden möglicherweise mit den Datensätzen trainiert. Ob angenommen oder nicht: Jedes Mitglied kann sie und alle daraus berechneten Aggregate weiterhin herunterladen.
+published-proposals-stay = Die Vorschläge des Verbunds in diesen Runden wurden möglicherweise mit den Datensätzen trainiert. Jedes Mitglied kann die angenommenen und alle daraus berechneten Aggregate weiterhin herunterladen. Die übrigen löscht der Hub nach der Einspruchsfrist.
 impact = Auswirkungen
 last-unaffected-model = Letztes nicht betroffenes Modell
 only-initial-adapter = Nur der initiale Adapter der Aufgabe
@@ -1229,7 +1229,7 @@ measure-access_by_role = Der Zugriff auf den Hub ist rollenbasiert.
 measure-audit_log_anchored = Das Audit-Log wird auf der Blockchain verankert.
 measure-tls = Verbindungen zum Hub sind mit TLS verschlüsselt.
 measure-single_sign_on = Benutzer melden sich per Single Sign-on an.
-retention-named_artifacts_kept = Der Hub bewahrt Vorschläge, Berichte und Modelle unbefristet auf.
+retention-named_artifacts_kept = Der Hub bewahrt angenommene Vorschläge, Berichte und Modelle unbefristet auf. Andere Vorschläge löscht er nach der Einspruchsfrist der Aufgabe.
 retention-audit_log_kept = Der Hub bewahrt sein Audit-Log unbefristet auf.
 retention-chain_not_erasable = Scores, Hashes und Signaturen auf der Blockchain können nicht gelöscht werden.
 controller-field-controllers = Verantwortliche und ihre Kontaktdaten

@@ -753,7 +753,7 @@ summary-withdrawal = <strong>{ $n ->
     } affected by the withdrawn records.</strong>
 summary-withdrawal-none = <strong>No proposal that was trained on the withdrawn records was accepted.</strong>
 published-proposals = Published proposals
-published-proposals-stay = The network's proposals in these rounds may have been trained on the records. Whether or not they were accepted, every member can still download them and any aggregate computed from them.
+published-proposals-stay = The network's proposals in these rounds may have been trained on the records. Every member can still download the accepted ones, and any aggregate computed from them. The hub deletes the others after the appeal period.
 impact = Impact
 last-unaffected-model = Last unaffected model
 only-initial-adapter = Only the task's initial adapter
@@ -1232,7 +1232,7 @@ measure-access_by_role = Access to the hub is role-based.
 measure-audit_log_anchored = The audit log is anchored on chain.
 measure-tls = Connections to the hub are encrypted with TLS.
 measure-single_sign_on = Users sign in with single sign-on.
-retention-named_artifacts_kept = The hub keeps proposals, reports and models indefinitely.
+retention-named_artifacts_kept = The hub keeps accepted proposals, reports and models indefinitely. It deletes other proposals after the task's appeal period.
 retention-audit_log_kept = The hub keeps its audit log indefinitely.
 retention-chain_not_erasable = Scores, digests and signatures on the chain cannot be erased.
 controller-field-controllers = Controllers and their contact details

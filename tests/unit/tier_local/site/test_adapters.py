@@ -178,6 +178,13 @@ def test_excessive_or_inconsistent_request_is_refused_before_any_download(tmp_pa
         assert site.fetched_bytes == 0
 
 
+def test_refused_proposals_are_dropped_although_the_parent_stays(tmp_path: Path) -> None:
+    site = Site(tmp_path)
+    site.load({"all": site.recipe})
+    site.load({}, round_number=2)
+    assert [list(files) for files in site.cache.files.values()] == [[site.parent.digest]]
+
+
 def test_repeated_votes_do_not_fill_the_disk(tmp_path: Path) -> None:
     site = Site(tmp_path)
     for weight in range(2 * MAX_CACHED_FILES):
