@@ -10,7 +10,7 @@ from typing import Any
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
-from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
+from contracts.task.tags import Tags, get_tags
 
 Settings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -218,12 +218,10 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
 
 def _recommend_for_private_scratch(given: Settings) -> Settings:
     """Keep a new classifier calibrated, and limit the harm of a proposal that noisy votes let through."""
-    # A plugin's model may have no bias for its logits.
-    is_calibrated = get_setting(given, "data.labels") and get_setting(given, "data.kind") in BUILTIN_TAGS
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
     return {
-        "privacy": {"calibrated": True if is_calibrated else None},
+        "privacy": {"calibrated": True if get_setting(given, "data.labels") else None},
         "aggregation": median if is_median else {},
     }
 

@@ -77,6 +77,7 @@ def _play(study: _Study, seed: int, poisoner: str | None = None) -> _Result:
     rows = random.Random(seed).sample(study.training, len(study.training))
     sample = [{name: value for name, value in row.items() if name != "network"} for row in rows]
     task = collegium.draft(sample, kind="tabular-classification", label="died", site_column="site")
+    assert task.spec.privacy.epsilon == 8
     with tempfile.TemporaryDirectory() as folder:
         trained = collegium.simulate(
             task,

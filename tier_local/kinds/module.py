@@ -546,11 +546,15 @@ def parse_options(options_type: type[OptionsT], options: Fields) -> OptionsT:
 
 def _start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
     """Set the logits' bias to the public mix, so that noisy steps need not learn it; return the bias."""
-    bias = kind.get_output_bias(model)
-    if bias is None or not bias.requires_grad:
+    shape = (len(kind.data.labels or ()),)
+    # A wrong guess costs accuracy but no privacy, because the gradient's norm is limited in any case.
+    guesses = (each for name, each in reversed(list(model.named_parameters())) if name.endswith("bias"))
+    if (bias := kind.get_output_bias(model)) is None:
+        bias = next((each for each in guesses if each.shape == shape), None)
+    if bias is None or bias.shape != shape or not bias.requires_grad:
         raise InvalidInputError(
-            f"privacy.calibrated needs a trainable bias from `get_output_bias` of {kind.data.kind}; "
-            "implement that, or remove the setting"
+            f"the model of {kind.data.kind} has no trainable bias with one value per label; add one to its "
+            "last layer, or set privacy.calibrated = false, which makes the risks of rare labels too low"
         )
     if (shares := get_label_shares(kind.data)) is not None:
         # Rounded, because every site recomputes the initial adapter, and logarithms differ in the last bit.

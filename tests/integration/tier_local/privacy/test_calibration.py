@@ -16,6 +16,7 @@ from tests.support import kind_data
 from tests.support.kind_data import Rows
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
+from tier_local.errors import InvalidInputError
 from tier_local.kinds.module import ArrayExample
 from tier_local.tasks.check import load_records
 from tier_local.training.learner import Learner
@@ -37,7 +38,7 @@ def make_rows(count: int, seed: int) -> Rows:
 
 @pytest.fixture(scope="module")
 def task() -> collegium.Task:
-    return collegium.draft(make_rows(1500, 1), kind=TABLE, epsilon=8).update(hospital_size=500)
+    return collegium.draft(make_rows(1500, 1), kind=TABLE).update(hospital_size=500)
 
 
 def load(task: collegium.Task, rows: Rows) -> tuple[Learner, Sequence[ArrayExample]]:
@@ -78,7 +79,7 @@ def test_the_gradients_of_a_rare_and_a_common_label_cancel_at_the_right_risk(
 def test_no_parent_lets_a_patient_exceed_the_clip_norm(kind: str, scale: float) -> None:
     rows = make_rows(300, 1) if kind == TABLE else kind_data.make_images(60)
     rows = [row | {"patient_id": at} for at, row in enumerate(rows)]
-    learner, examples = load(collegium.draft(rows, kind=kind, epsilon=8), rows)
+    learner, examples = load(collegium.draft(rows, kind=kind), rows)
     assert learner.model.calibrated_bias is not None
     random, tensors = np.random.default_rng(1), learner.model.adapter.extract()
     learner.with_adapter(
@@ -103,16 +104,28 @@ def test_shared_passes_have_one_size_and_give_each_patients_own_gradient(
     torch.testing.assert_close(together, sum_gradients(learner, patients, clip_norm=1), atol=1e-5, rtol=0)
 
 
+def test_a_plugins_model_needs_a_bias_for_its_logits(
+    task: collegium.Task, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kind, hidden, last = task.load_kind(), torch.nn.Linear(3, 2), torch.nn.Linear(2, 2)
+    monkeypatch.setattr(kind, "build_model", lambda: torch.nn.Sequential(hidden, last))
+    assert Learner(kind, task.spec, 1).model.calibrated_bias is last.bias
+    monkeypatch.setattr(kind, "build_model", lambda: torch.nn.Linear(3, 2, bias=False))
+    with pytest.raises(InvalidInputError, match=r"privacy\.calibrated"):
+        Learner(kind, task.spec, 1)
+    Learner(kind, task.update(privacy={"calibrated": False}).spec, 1)
+
+
 def test_only_a_classifier_from_scratch_is_calibrated() -> None:
-    spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression", epsilon=8).spec
+    spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression").spec
     with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
         changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})
 
 
 def test_a_private_draft_keeps_its_authors_choices() -> None:
     rows = make_rows(300, 1)
-    default = collegium.draft(rows, kind=TABLE, epsilon=8)
+    default = collegium.draft(rows, kind=TABLE)
     assert default.spec.aggregation.rule == "geometric_median"
     assert default.update(aggregation={"rule": "mean"}).spec.aggregation.rule == "mean"
-    chosen = collegium.draft(rows, kind=TABLE, epsilon=8, robust=True, options={"hidden_sizes": [4]}).spec
+    chosen = collegium.draft(rows, kind=TABLE, robust=True, options={"hidden_sizes": [4]}).spec
     assert (chosen.aggregation.rule, chosen.data.options["hidden_sizes"]) == ("closest_majority", [4])
