@@ -29,6 +29,8 @@ class KindTask:
     columns: Mapping[str, str] | None = None
     options: Mapping[str, object] | None = None
     model: str | None = None
+    sample: Rows | None = None
+    """The rows to draft from. Default: the largest network's."""
 
 
 def build_glucose(seed: int) -> KindTask:
@@ -65,7 +67,10 @@ def build_fraud(seed: int) -> KindTask:
         _split(fraud[: round(len(genuine) * 3 / 97)], 0.3),
         _split(genuine, 0.3),
     )
-    return KindTask("tabular-classification", _deal(fraud + genuine, 3), test + test_fraud, _flip)
+    networks = _deal(fraud + genuine, 3)
+    # One network has too few frauds for a draft to publish that label.
+    pooled = [row | {"site": number} for number, rows in enumerate(networks) for row in rows]
+    return KindTask("tabular-classification", networks, test + test_fraud, _flip, sample=pooled)
 
 
 def build_ner(seed: int) -> KindTask:

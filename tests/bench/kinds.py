@@ -1,7 +1,7 @@
 """Compares federated, central and single-network training for the built-in task kinds, and tries a poisoner.
 
-Every task uses the draft for its largest network's data, default terms and hospital policies. The
-baselines are those of `collegium simulate`.
+Every task uses a draft without noise, as a rule for its largest network's data, default terms and hospital
+policies. The baselines are those of `collegium simulate`.
 
 Each round is played again from the same parent with one more network, which trains on falsified targets. It
 uses the first round's learning rate and multiplies its update by the number of networks (model replacement,
@@ -94,7 +94,7 @@ class _Experiment:
         model = task.model and (str(save_tiny_encoder(work / "encoder")) if TINY else task.model)
         self._task, largest = task, max(task.networks, key=len)
         draft = collegium.draft(
-            largest,
+            task.sample or largest,
             model,
             kind=task.kind,
             options=task.options,
