@@ -35,7 +35,7 @@ class Tally(Generic[_ValueT]):
         """Return the number of distinct patients with each value."""
         return Counter({value: len(records) for value, records in self._records.items()})
 
-    def count_records(self) -> Counter[_ValueT]:
+    def count_rows(self) -> Counter[_ValueT]:
         """Return the number of records with each value, as `sum_records` limits it."""
         return Counter({value: sum_records(records) for value, records in self._records.items()})
 

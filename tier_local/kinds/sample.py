@@ -228,7 +228,7 @@ def _select_labels(tally: Tally[str], target: str) -> dict[str, Any]:
     if len(labels) == 2:
         labels.sort(key=lambda label: (label.casefold() not in _NEGATIVE_LABELS, -patients[label]))
     records = Counter[object]()
-    for spelling, count in tally.count_records().items():
+    for spelling, count in tally.count_rows().items():
         records[match_label(spelling, labels)] += count
     return {"labels": labels, "stratum_weights": round_shares({label: records[label] for label in labels})}
 

@@ -101,7 +101,7 @@ class _DatasetStats:
         is_system_shared = self.systems.count_patients().keys() == {self.system} == self.systems.find_shared()
         if self.multi_turn or not is_system_shared or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
-        counts = merge_spellings(self.completions.count_records())
+        counts = merge_spellings(self.completions.count_rows())
         return _select_names(self.completions.find_shared(), counts, counts.total())
 
     @property
@@ -261,12 +261,12 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             template=template,
             max_tokens=_UNLIMITED_TOKENS,
             strata=_select_names(
-                stats.strata.find_shared(), stats.strata.count_records(), sum_records(stats.records)
+                stats.strata.find_shared(), stats.strata.count_rows(), sum_records(stats.records)
             ),
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
         )
-    hint, counts = "", merge_spellings(stats.completions.count_records())
+    hint, counts = "", merge_spellings(stats.completions.count_rows())
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."
     elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
