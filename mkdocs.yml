@@ -122,6 +122,7 @@ nav:
       - explanation/communication.md
       - security.md
       - explanation/privacy.md
+      - explanation/outside-weights.md
       - explanation/threat-model.md
       - explanation/votes.md
       - explanation/node-trust.md

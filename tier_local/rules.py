@@ -24,6 +24,7 @@ class Rule(Enum):
     EXPIRED = "expired"
     ROUNDS = "rounds"
     BASE_MODELS = "base_models"
+    WEIGHTS = "weights"
     PRECISIONS = "precisions"
     TRAINERS = "trainers"
     PLUGINS = "plugins"
@@ -66,6 +67,8 @@ _PUBLIC_MESSAGES = {
     Rule.EXPIRED: "the hospital's approval of this task has expired; its staff can approve it again",
     Rule.ROUNDS: "the task exceeds the rounds that the hospital approved; its staff can approve more",
     Rule.BASE_MODELS: "the policy does not permit this base model",
+    Rule.WEIGHTS: "the hospital has not accepted the task's base model, or weights to start from that its "
+    "site cannot recompute; its staff can run `collegium hospital approve --accept-weights`",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this trainer",
     Rule.PLUGINS: "the hospital has not approved the task's plugin; its staff can run "

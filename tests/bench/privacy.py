@@ -12,7 +12,7 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric import rsa
 from torch.utils.flop_counter import FlopCounterMode
 
-from tests.bench import _leakage, _private_tables
+from tests.bench import _leakage, _private_tables, _steering
 from tests.bench._private_accuracy import measure_accuracy
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -59,6 +59,22 @@ def measure_accuracies() -> Iterator[Row]:
     )[: 1 if TINY else None]:
         values = [measure_accuracy(epsilon, hospitals, learning_rate) for _ in SEEDS]
         yield Row.at_least(f"privacy.{name}", mean(values), "", target, _format(values))
+
+
+def measure_steering() -> Iterator[Row]:
+    for private in (False, True):
+        results = [_steering.steer(seed, private=private) for seed in SEEDS]
+        recovered = [each.recovered for each in results]
+        how = (
+            f"{recovered} of {mean(each.trained for each in results):.0f} honest rows, exactly; 1 of "
+            f"{_steering.NETWORKS} networks attacks; "
+            f"its accepted proposals: {[each.accepted for each in results]}; "
+            f"rounds from the trap: {[each.armed_rounds for each in results]}"
+        )
+        if private:
+            yield Row.at_most("privacy.steered_rows_eps8", mean(recovered), "rows", 0, how)
+        else:
+            yield Row.without_target("privacy.steered_rows_waived", mean(recovered), "rows", how)
 
 
 def measure_costs() -> Iterator[Row]:
@@ -150,4 +166,5 @@ PARTS = {
     "accuracy": measure_accuracies,
     "leakage": measure_leakage,
     "tables": _private_tables.run,
+    "steering": measure_steering,
 }

@@ -281,7 +281,9 @@ def test_invite_to_round_works_after_moving_the_folders(
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]
     at_site.collegium("hospital", "waive", "default", "--yes")
-    at_site.collegium("hospital", "approve", offered["digest"], "--dataset", "default", "--yes")
+    at_site.collegium(
+        "hospital", "approve", offered["digest"], "--dataset=default", "--accept-weights=base-model", "--yes"
+    )
     output = at_node.collegium(*approve, exit_code=3)
     assert re.search("FAILED nord:.*hospital fetch-model", output)
     assert "fetch-model --path FOLDER" in at_site.collegium("hospital", "doctor", exit_code=1)

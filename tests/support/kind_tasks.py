@@ -17,12 +17,18 @@ from tier_local.messages import Meta
 from tier_local.runners.commands import read_spec
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.policy.schema import OutsideWeights
 from tier_local.tasks.task import Task
 
 
 def run(*arguments: object, exit_code: int = 0) -> Any:
     """Run `collegium ARGUMENTS` in this process, and return its result."""
     return test_backup.run(*arguments, exit_code=exit_code).get("data")
+
+
+def run_for_error(*arguments: object, exit_code: int) -> str | None:
+    """Like `run`, but return the error's code, if any."""
+    return (test_backup.run(*arguments, exit_code=exit_code).get("error") or {}).get("code")
 
 
 class DraftedTask:
@@ -50,13 +56,13 @@ class DraftedTask:
 class Site:
     """A hospital with the default policy, and without a certificate."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, name: str = "north") -> None:
         self.home = home
         (home / "records").mkdir(parents=True)
         file = home / "hospital.toml"
-        set_settings(file, name="north", network="aurora", ca_fingerprint="00" * 32, data_folder="records")
+        set_settings(file, name=name, network="aurora", ca_fingerprint="00" * 32, data_folder="records")
         self.hospital = Hospital.load(file)
-        write_policy(self.hospital.settings.policy_file, build_default_policy("north"))
+        write_policy(self.hospital.settings.policy_file, build_default_policy(name))
 
     def run(self, *arguments: object, exit_code: int = 0) -> Any:
         return run("hospital", *arguments, "--config", self.home, exit_code=exit_code)
@@ -75,7 +81,8 @@ class Site:
         self.approve(task.spec, dataset)
 
     def approve(self, spec: TaskSpec, dataset: str = "default") -> None:
-        self.hospital.approve_task(spec, build_grant(dataset, 1000, get_args(JobKind)))
+        grant = build_grant(dataset, 1000, get_args(JobKind), outside_weights=get_args(OutsideWeights))
+        self.hospital.approve_task(spec, grant)
 
     def request(self, task: DraftedTask, kind: JobKind) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})

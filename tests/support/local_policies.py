@@ -37,7 +37,13 @@ MANIFEST = Manifest(
 )
 ANY_TASK = "0x" + "aa" * 32
 """Stands in a test's policy for every task: `approve_if_open` copies its grant."""
-GRANT = {"dataset": "default", "uses": ["train", "evaluate"], "rounds": 1000, "expires_unix_s": 10**11}
+GRANT = {
+    "dataset": "default",
+    "uses": ["train", "evaluate"],
+    "rounds": 1000,
+    "expires_unix_s": 10**11,
+    "outside_weights": ["base-model", "initial-adapter"],
+}
 PRIVACY_LIMITS = {
     "delta": 1e-5,
     "max_epsilon_per_task": 8.0,

@@ -70,7 +70,8 @@ from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.policy.approval import MAX_DAYS, build_grant, count_planned_rounds
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport
-from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Grant, Policy
+from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Grant, OutsideWeights, Policy
+from tier_local.site.weights import is_own_start_in_subprocess
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
@@ -111,11 +112,15 @@ def _plan_grant(
     days: Annotated[
         int | None, Query(ge=1, le=MAX_DAYS, description="Days until the approval expires. Default: 90.")
     ] = None,
+    accept_weights: Annotated[
+        list[OutsideWeights] | None, Query(description="The author's weights that the hospital trusts.")
+    ] = None,
 ) -> Grant | None:
     if dataset is not None:
-        return build_grant(dataset, count_planned_rounds(spec) if rounds is None else rounds, use, days)
-    if (use, rounds, days) != (None, None, None):
-        raise bad_input("use, rounds and days need a dataset", "no_dataset")
+        rounds = count_planned_rounds(spec) if rounds is None else rounds
+        return build_grant(dataset, rounds, use, days, accept_weights)
+    if (use, rounds, days, accept_weights) != (None, None, None, None):
+        raise bad_input("use, rounds, days and accept_weights need a dataset", "no_dataset")
     return None
 
 
@@ -206,12 +211,13 @@ def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskR
 def approve_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep, context: ContextDep) -> TaskReview:
     """Grant an offered task some uses of one data set, new or existing. `dataset` is required.
 
-    This replaces any earlier approval. A task without differential privacy first needs a waiver.
+    This replaces any earlier approval. A task without differential privacy first needs a waiver. A base
+    model needs `accept_weights`, as does an initial adapter that differs from the recomputed one.
     """
     if grant is None:
         raise bad_input("name the data set that the task gets: ?dataset=NAME", "no_dataset")
     context.audit(grant.model_dump_json())
-    hospital.approve_task(spec, grant)
+    hospital.approve_task(spec, grant, is_own_start_in_subprocess)
     return hospital.review_task(spec)
 
 

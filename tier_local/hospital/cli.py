@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import nullcontext
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -259,6 +260,13 @@ def approve(
         int | None, typer.Option(help="The rounds in the task's terms. Default: as in its spec, or else 5.")
     ] = None,
     days: Annotated[int | None, typer.Option(help="Days until the approval expires. Default: 90.")] = None,
+    accept_weights: Annotated[
+        list[str] | None,
+        typer.Option(help="base-model or initial-adapter: trust these weights of the author. Repeatable."),
+    ] = None,
+    initial_adapter: Annotated[
+        Path | None, typer.Option(help="The task's adapter.safetensors, to compare it up to rounding.")
+    ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --spec.")] = False,
     config: ConfigOption = None,
 ) -> CommandResult:
@@ -266,11 +274,15 @@ def approve(
 
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown. Approving a task
     again replaces its approval. A task without differential privacy first needs `collegium hospital waive`.
+    A base model needs --accept-weights, as does an initial adapter that differs from the recomputed one.
     """
+    from tier_local.files import mmap_copy
     from tier_local.site.policy.approval import build_grant, count_planned_rounds
     from tier_local.site.policy.description import summarize_grant
+    from tier_local.site.weights import is_own_start
 
     spec = read_spec_option(spec_file)
+    initial_file = None if initial_adapter is None else mmap_copy(initial_adapter)
     hospital = open_hospital(config)
     digest = None if digest is None else _parse_digest(digest)
     if yes and digest is None and spec_file is None:
@@ -278,11 +290,17 @@ def approve(
     spec, settings = spec or hospital.find_offer(digest), hospital.settings
     if digest not in (None, spec.digest):
         raise bad_input(f"{spec_file} has the digest {spec.digest}, not {digest}: ask the task's author")
-    grant = build_grant(dataset, count_planned_rounds(spec) if rounds is None else rounds, use, days)
+    rounds = count_planned_rounds(spec) if rounds is None else rounds
+    grant = build_grant(dataset, rounds, use, days, accept_weights)
+    initial = (
+        None
+        if initial_file is None
+        else spec.manifest.decode(initial_file, digest=spec.initial_adapter_digest)
+    )
     review = hospital.review_task(spec, grant)
     warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
     print_status("\n".join([*review.description, "", *warnings]))
-    hospital.require_approvable(spec, grant)
+    hospital.require_approvable(spec, grant, partial(is_own_start, initial=initial))
     if not yes:
         print_status("Compare the digest and the rounds with those that the consortium's council signed.")
         _confirm(f"let {review.name} use the data set {dataset} of {settings.name}", "--yes")

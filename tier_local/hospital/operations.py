@@ -47,6 +47,7 @@ from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import approval, consent, privacy_budget
@@ -57,14 +58,21 @@ from tier_local.site.policy.schema import (
     DatasetName,
     Grant,
     Policy,
+    find_base_model_refusal,
     find_plugin_refusal,
     parse_policy,
     read_policy,
     require_kill_switch_off,
 )
-from tier_local.site.policy.task_review import Risk, describe_grant, describe_task, find_risks
+from tier_local.site.policy.task_review import (
+    Risk,
+    describe_grant,
+    describe_task,
+    describe_weights,
+    find_risks,
+)
 from tier_local.site.records import InventoryPermit
-from tier_local.site.settings import SITE_LOG_FILE
+from tier_local.site.settings import SITE_LOG_FILE, SiteFile
 
 if TYPE_CHECKING:
     from tier_local.evaluation.leakage_audit import LeakageAudit
@@ -76,6 +84,8 @@ _STAGING_FOLDER = "staging"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
 
+StartCheck = Callable[[SiteFile, TaskSpec], bool]
+"""A form of `weights.is_own_start`."""
 SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
 TaskStatus = Literal["pending", "approved", "expired", "refused"]
 
@@ -360,8 +370,15 @@ class Hospital:
         policy = self.read_policy()
         summary = self._summarize_task(spec.digest, spec.name, policy)
         description, warnings = describe_task(spec), find_risks(spec, policy)
-        if grant := grant or summary.grant:
+        description += describe_weights(spec, grant := grant or summary.grant)
+        if grant:
             description += describe_grant(spec, grant)
+            if grant.outside_weights:
+                accepted = " and ".join(each.replace("-", " ") for each in grant.outside_weights)
+                message = (
+                    f"You accept the author's {accepted}. Crafted weights can copy records into an update."
+                )
+                warnings.append(Risk("outside_weights", message))
             if spec.privacy is not None and policy.get_dataset(grant.dataset).privacy_waived:
                 message = (
                     f"Differential privacy is waived for {grant.dataset}. Your limits on ε do not apply, "
@@ -370,13 +387,30 @@ class Hospital:
                 warnings.append(Risk("waived_dataset", message))
         return TaskReview(**dict(summary), description=description, warnings=warnings)
 
-    def require_approvable(self, spec: TaskSpec, grant: Grant) -> None:
-        """Raise unless the task has the protection that the grant's data set requires."""
-        self.get_protection(grant.dataset).require_fit(self.read_policy(), spec)
+    def require_approvable(
+        self, spec: TaskSpec, grant: Grant, is_own_start: StartCheck = weights.is_own_start
+    ) -> None:
+        """Raise unless the task has the protection that its data set requires, and no weights to accept.
 
-    def approve_task(self, spec: TaskSpec, grant: Grant) -> None:
+        An initial adapter that cannot be recomputed yet is left to the site, which checks before every job.
+        """
+        self.get_protection(grant.dataset).require_fit(self.read_policy(), spec)
+        if set(grant.uses) == {"statistics"}:
+            # Counting runs no model.
+            return
+        if refusal := find_base_model_refusal(grant, spec):
+            raise ConflictError(refusal.detail, "outside_base_model")
+        site = self.settings.site_file()
+        if "initial-adapter" in grant.outside_weights or not weights.can_recompute_at_approval(site, spec):
+            return
+        if not is_own_start(site, spec):
+            raise ConflictError(weights.OUTSIDE_START, "outside_initial_adapter")
+
+    def approve_task(
+        self, spec: TaskSpec, grant: Grant, is_own_start: StartCheck = weights.is_own_start
+    ) -> None:
         """Give a task this grant in place of any earlier one, even if it was refused, and keep its spec."""
-        self.require_approvable(spec, grant)
+        self.require_approvable(spec, grant, is_own_start)
         approval.approve_task(self.settings.policy_file, spec.digest, grant)
         approval.store_offered_task(self.settings.state_folder, spec, approved=None)
         self._get_refusal_file(spec.digest).unlink(missing_ok=True)

@@ -28,6 +28,7 @@ from tier_local.site.permit import LocalWork, SitePolicy
 from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SiteFile
+from tier_local.site.weights import require_known_weights
 from tier_local.site.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
@@ -66,6 +67,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         try:
             select_workers(site, spec, kind)
             permit = SitePolicy(site).admit(LocalWork("rehearse", spec, kind))
+            require_known_weights(site, spec, permit.read_policy())
             encoded = permit.rehearse(load_task_kind(site, spec))
         except ModelNotFoundError:
             at = " --path FOLDER" if spec.base_model.source.kind == "folder" else ""

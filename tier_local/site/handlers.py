@@ -42,6 +42,7 @@ from tier_local.site.settings import SiteFile
 from tier_local.site.statistics import select_countable
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
+from tier_local.site.weights import require_first_parent, require_known_weights
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.scoring import StratumSums
 from tier_local.transfers import FileTransport
@@ -123,6 +124,8 @@ class _Handlers:
         site, spec, limits = self.permit.site, self.permit.spec, self.permit.read_policy().resources
         workers = select_workers(site, spec, request.job.kind)
         load_task_kind(site, spec)
+        if request.job.kind != "statistics":
+            require_known_weights(site, spec, self.permit.read_policy())
         if workers is None:
             require_attention(site.attn_implementation, select_permitted_device(site.device, limits))
         else:
@@ -133,6 +136,7 @@ class _Handlers:
     def _train(self, request: Train) -> results.Result:
         permit, training = self.permit, self.permit.spec.training
         progress = ProgressReporter(permit, self.on_progress)
+        require_first_parent(request.job, permit.spec, permit.read_policy())
         adapters = self._load_adapters(request)
         start = adapters.distinct[PARENT]
         if is_swarm := training.workflow == "swarm":
@@ -193,7 +197,13 @@ class _Handlers:
     def _load_adapters(self, request: Train | Evaluate | Aggregate) -> SiteAdapters:
         site, spec = self.permit.site, self.permit.spec
         self.cache.select_task(spec.digest)
-        return AdapterLoader(site, request, spec, self.permit, self.cache.adapters).load(self.permit.check)
+        loader = AdapterLoader(site, request, spec, self.permit, self.cache.adapters)
+        adapters = loader.load(self.permit.check)
+        # The loader has verified the file if this is the initial adapter's digest.
+        digest = request.inner_round.start_digest or request.job.parent_digest
+        initial = adapters.distinct[PARENT] if digest == spec.initial_adapter_digest else None
+        require_known_weights(site, spec, self.permit.read_policy(), initial)
+        return adapters
 
     def _join_swarm(self, request: Train | Aggregate, adapters: SiteAdapters) -> SwarmRound:
         job, key = self.cache.swarm_keys.get(self.permit.site.site, (None, None))

@@ -26,7 +26,14 @@ from tier_local.site.policy.approval import (
     with_dataset,
 )
 from tier_local.site.policy.defaults import build_default_policy, write_policy
-from tier_local.site.policy.schema import ROOT_DATASET, Dataset, Policy, find_privacy_gap, read_policy
+from tier_local.site.policy.schema import (
+    ROOT_DATASET,
+    Dataset,
+    OutsideWeights,
+    Policy,
+    find_privacy_gap,
+    read_policy,
+)
 
 
 def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:
@@ -60,9 +67,11 @@ def approve_simulated_task(policy_file: Path, digest: str, spec: TaskSpec | None
     """Grant a task all uses of a simulated hospital's records, and declare or waive whatever it needs.
 
     The rounds are the protocol's maximum, because the caller runs the server and decides how many to play.
-    If the spec is unknown, differential privacy is waived.
+    The caller also chooses the weights, so they are accepted. If the spec is unknown, differential privacy is
+    waived.
     """
-    approve_task(policy_file, digest, build_grant(ROOT_DATASET, MAX_ROUNDS, get_args(JobKind)))
+    grant = build_grant(ROOT_DATASET, MAX_ROUNDS, get_args(JobKind), outside_weights=get_args(OutsideWeights))
+    approve_task(policy_file, digest, grant)
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
         dataset = policy.get_dataset(ROOT_DATASET)
@@ -75,7 +84,7 @@ def approve_simulated_task(policy_file: Path, digest: str, spec: TaskSpec | None
 
 def describe_simulated_consent(policy: Policy, spec: TaskSpec) -> str:
     """Say what a simulated hospital has agreed to for a task, which a real one must decide for itself."""
-    approved = "The simulated hospitals approved the task for their records"
+    approved = "The simulated hospitals approved the task and its weights for their records"
     if gap := find_privacy_gap(policy.privacy, policy.get_dataset(ROOT_DATASET), spec):
         return (
             f"{approved}, and waived differential privacy, because {gap}. "

@@ -198,7 +198,8 @@ def test_round_becomes_final_and_its_adapter_can_be_fetched(
             f"cp -r {model} {site.home}/task/task.json hospital/\n"
             "chmod -R a+rX hospital/random-llama hospital/task.json\n"
             "collegium hospital waive default --yes\n"
-            "collegium hospital approve --spec task.json --dataset default --yes\n"
+            "collegium hospital approve --spec task.json --dataset default --yes"
+            " --accept-weights base-model\n"
             f"collegium hospital fetch-model --spec task.json --path random-llama\n"
             f"collegium node approve --task 1 --yes"
         )

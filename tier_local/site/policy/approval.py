@@ -86,13 +86,18 @@ def count_planned_rounds(spec: TaskSpec) -> int:
 
 
 def build_grant(
-    dataset: str, rounds: int, uses: Sequence[str] | None = None, days: int | None = None
+    dataset: str,
+    rounds: int,
+    uses: Sequence[str] | None = None,
+    days: int | None = None,
+    outside_weights: Sequence[str] | None = None,
 ) -> Grant:
     """Return a grant that expires this many days from now. Raises `InvalidInputError` for a bad value."""
     uses, days = uses or DEFAULT_USES, DEFAULT_DAYS if days is None else days
     if not 1 <= days <= MAX_DAYS:
         raise InvalidInputError(f"an approval lasts 1 to {MAX_DAYS} days, not {days}")
     fields = {"dataset": dataset, "uses": tuple(dict.fromkeys(uses)), "rounds": rounds}
+    fields["outside_weights"] = tuple(sorted(set(outside_weights or ())))
     try:
         return Grant.model_validate(fields | {"expires_unix_s": int(time.time()) + days * DAY_S})
     except ValidationError as error:

@@ -51,7 +51,7 @@ def summarize_grant(grant: Grant) -> str:
     return (
         f"{', '.join(grant.uses)} on {grant.dataset}, for {grant.rounds} round(s), "
         f"until {format_unix_time(grant.expires_unix_s)}"
-    )
+    ) + "".join(f", accepting the author's {each.replace('-', ' ')}" for each in grant.outside_weights)
 
 
 def summarize_protection(dataset: Dataset) -> str:

@@ -35,7 +35,7 @@ from contracts.job import Destination, JobKind, OtherDestination
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
-from contracts.task.base_model import Precision
+from contracts.task.base_model import NoSource, Precision
 from contracts.task.privacy import TargetDelta
 from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName, Training
 from tier_local.errors import PolicyRefusalError
@@ -72,6 +72,8 @@ ClockTime = Annotated[str, StringConstraints(pattern=r"^([01][0-9]|2[0-3]):[0-5]
 Steps = Annotated[int, Field(ge=1, le=10**9)]
 Digests = Annotated[tuple[Digest, ...], Field(min_length=1, max_length=1000)]
 AnyValue = Literal["any"]
+OutsideWeights = Literal["base-model", "initial-adapter"]
+"""Weights that a task's author chooses, and that a site cannot recompute."""
 
 
 class _PolicyModel(BaseModel):
@@ -86,6 +88,8 @@ class Grant(_PolicyModel):
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """Includes the rounds under earlier grants for the task. `budgets` derives the limits on results."""
     expires_unix_s: Annotated[int, Field(ge=0, le=10**11)]
+    outside_weights: Annotated[tuple[OutsideWeights, ...], Field(max_length=2)] = Field((), exclude_if=not_)
+    """Those that the hospital has accepted; see `site.weights`."""
 
 
 class Dataset(_PolicyModel):
@@ -298,6 +302,18 @@ def find_plugin_refusal(policy: Policy, plugin: str | None) -> PolicyRefusalErro
     )
 
 
+def find_base_model_refusal(grant: Grant, spec: TaskSpec) -> PolicyRefusalError | None:
+    """Return a refusal if a task has a base model that its grant does not accept."""
+    if isinstance(spec.base_model.source, NoSource) or "base-model" in grant.outside_weights:
+        return None
+    return PolicyRefusalError(
+        Rule.WEIGHTS,
+        f"the task's author chose the base model {spec.base_model.source}, and whoever made that model could "
+        "have crafted it to copy records into your network's update. If you trust its publisher, approve "
+        "with `--accept-weights base-model`",
+    )
+
+
 def find_privacy_gap(limits: PrivacyLimits, dataset: Dataset, spec: TaskSpec) -> str | None:
     """Return why a task needs a waiver to use a data set, or None if it protects the patients enough."""
     if (offered := spec.privacy) is None:
@@ -352,6 +368,8 @@ def _find_grant_refusals(
     if refusal := find_privacy_refusal(
         policy.privacy, grant.dataset, policy.get_dataset(grant.dataset), spec
     ):
+        yield refusal
+    if use != "statistics" and (refusal := find_base_model_refusal(grant, spec)):
         yield refusal
 
 

@@ -125,6 +125,21 @@ def describe_grant(spec: TaskSpec, grant: Grant) -> list[str]:
     return [f"{label + ':':<13}{text}" for label, text in rows]
 
 
+def describe_weights(spec: TaskSpec, grant: Grant | None) -> list[str]:
+    """Return lines that say who chooses the weights that a site trains and scores."""
+    if grant is not None and "initial-adapter" in grant.outside_weights:
+        start = "the author's initial adapter, which you accept unchecked"
+    else:
+        code = "" if is_builtin_kind(spec.data.kind) else " with the plugin's code"
+        start = f"an initial adapter that your site recomputes{code} before it opens any record"
+    limit = "nothing limits" if spec.privacy is None else "ε limits"
+    later = (
+        "other networks' proposals and their aggregates, as your network's server sends them. Your site "
+        f"cannot check these, and {limit} what crafted ones extract"
+    )
+    return [f"{label + ':':<13}{text}" for label, text in (("Starts from", start), ("Later gets", later))]
+
+
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
     """Return a warning for each task or policy setting that could expose a single patient record."""
     refusals = find_masking_refusals(policy, spec)

@@ -13,8 +13,7 @@ from contracts.task.adapter import Lora
 from tier_local.errors import InvalidInputError
 from tier_local.models.blocks import find_linear_layers, resolve_block_indices, select_modules
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-
-_LORA_A = ".lora_A.weight"
+from tier_local.training.initial_adapter import LORA_A, draw_lora_a
 
 
 def attach(
@@ -47,20 +46,19 @@ def attach(
     )
     attached = PeftAdapter(model, config, first_block=0 if spec.trainable_token_indices else min(selected))
     if spec.freeze_a:
-        attached.freeze(_LORA_A)
+        attached.freeze(LORA_A)
     return attached
 
 
 def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None:
-    """Initialize each A matrix uniformly within ±1/√fan_in, as PEFT does (Kaiming, a = √5).
+    """Draw the A matrices.
 
     B stays zero and DoRA's magnitudes stay the base model's norms, so the output is unchanged.
     """
-    for name, parameter in sorted(attached.parameters.items()):
-        if name.endswith(_LORA_A):
-            bound = parameter.shape[1] ** -0.5
-            with torch.no_grad():
-                parameter.copy_(torch.from_numpy(random.uniform(-bound, bound, tuple(parameter.shape))))
+    shapes = {name: tuple(parameter.shape) for name, parameter in attached.parameters.items()}
+    with torch.no_grad():
+        for name, matrix in draw_lora_a(shapes, random).items():
+            attached.parameters[name].copy_(torch.from_numpy(matrix))
 
 
 def _select_token_rows(model: PreTrainedModel, spec: Lora) -> dict[str, list[int]] | None:

@@ -26,7 +26,8 @@ from tier_local.site.policy.schema import read_policy
 
 SPEC = make_private(task_spec(), unit="patient")
 TASK = f"/v1/tasks/{SPEC.digest}"
-APPROVAL = f"{TASK}/approval?dataset=default"
+WEIGHTS = "accept_weights=base-model&accept_weights=initial-adapter"
+APPROVAL = f"{TASK}/approval?dataset=default&{WEIGHTS}"
 RECORD = {"text": "Zyxwvut has a cough", "label": "a"}
 
 
@@ -61,7 +62,7 @@ def test_decisions_about_a_task_reach_the_policy(client: TestClient, home: Path)
 def test_an_approval_names_its_data_set_and_is_reviewed_first(client: TestClient) -> None:
     assert client.put(f"{TASK}/approval").json()["code"] == "no_dataset"
     assert client.put(f"{TASK}/approval?dataset=missing").status_code == 404
-    query = "dataset=default&use=statistics&rounds=17&days=1"
+    query = f"dataset=default&use=statistics&rounds=17&days=1&{WEIGHTS}"
     review = client.get(f"{TASK}?{query}").json()
     assert (review["grant"], any("17" in line for line in review["description"][-4:])) == (None, True)
     grant = client.put(f"{TASK}/approval?{query}").json()["grant"]
@@ -71,7 +72,10 @@ def test_an_approval_names_its_data_set_and_is_reviewed_first(client: TestClient
 
 def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClient, home: Path) -> None:
     store_offered_task(home / "state", plain := task_spec())
-    approval, url = f"/v1/tasks/{plain.digest}/approval?dataset=default", "/v1/datasets/default/waiver"
+    approval, url = (
+        f"/v1/tasks/{plain.digest}/approval?dataset=default&{WEIGHTS}",
+        "/v1/datasets/default/waiver",
+    )
 
     def read_disclosure() -> dict[str, str]:
         return {"disclosure_digest": client.get(url).json()["disclosure_digest"]}

@@ -84,7 +84,8 @@ def run(*arguments: object, typed: str = "") -> Result:
 
 
 def approve(*arguments: object, typed: str = "") -> Result:
-    return run("approve", "--dataset", "default", *arguments, typed=typed)
+    accepted = ("--accept-weights=base-model", "--accept-weights=initial-adapter")
+    return run("approve", "--dataset", "default", *accepted, *arguments, typed=typed)
 
 
 def statuses() -> dict[str, str]:
@@ -118,6 +119,22 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
         running.check()
     assert caught.value.rule is Rule.TASKS
     assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
+
+
+@pytest.mark.parametrize(
+    ("accepted", "code"),
+    [
+        ([], "outside_base_model"),
+        (["initial-adapter"], "outside_base_model"),
+        (["base-model"], "outside_initial_adapter"),
+    ],
+)
+def test_yes_accepts_no_outside_weights(hospital: HospitalSettings, accepted: list[str], code: str) -> None:
+    send(hospital, SPEC)
+    options = [f"--accept-weights={each}" for each in accepted]
+    done = run("approve", SPEC.digest, "--dataset=default", "--yes", "--json", *options)
+    assert json.loads(done.stdout)["error"]["code"] == code
+    assert not read_policy(hospital.policy_file).grants
 
 
 def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings) -> None:
