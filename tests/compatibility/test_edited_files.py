@@ -40,9 +40,7 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "network.toml": (NODE, Network.read),
     "hospital.toml": (render_settings(HOSPITAL), HospitalSettings.read),
     "policy.json": (
-        json.dumps(
-            build_default_policy("nord") | {"kill_switch_file": "STOPP Süd"}, indent=2, ensure_ascii=False
-        ),
+        json.dumps(build_default_policy("nord") | {"min_records": 7}, indent=2, ensure_ascii=False),
         read_policy,
     ),
     "draft.json": (DRAFT.read_text(), lambda file: Task.load(file).spec),

@@ -124,7 +124,6 @@ def policy_fields(
         "share_gradients": False,
         "share_error_messages": True,
         "share_egress_summary": False,
-        "kill_switch_file": "STOP",
     } | changes
 
 

@@ -20,7 +20,7 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.responses import FileResponse
 from pydantic import BaseModel, ConfigDict, Field, StrictBool
 
-from collegium.cli.output import bad_input
+from collegium.cli.output import CommandError, bad_input
 from collegium.machine.api.app import DoctorReport, Health, MachineApi
 from collegium.machine.api.jobs import Operation, ProgressCallback
 from collegium.machine.api.routing import (
@@ -29,10 +29,11 @@ from collegium.machine.api.routing import (
     Context,
     ContextDep,
     SmallFile,
+    create_emergency_router,
     create_routers,
 )
 from collegium.machine.api.store import Job
-from collegium.machine.errors import NotFoundError
+from collegium.machine.errors import NotFoundError, translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import MIN_FREE_BYTES, all_pass
 from collegium.system.sandbox import Sandbox
@@ -62,6 +63,7 @@ from tier_local.hospital.operations import (
     Withdrawal,
     hash_policy,
 )
+from tier_local.hospital.pause import pause_site, resume_site
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
@@ -76,7 +78,10 @@ from tier_local.site.weights import is_own_start_in_subprocess
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
 
+_PAUSE_THREADS = anyio.CapacityLimiter(2)
+
 read, operate, policy = create_routers()
+emergency = create_emergency_router()
 
 
 def _load_hospital(context: ContextDep) -> Hospital:
@@ -160,6 +165,12 @@ class CertificateRequest(BaseModel):
     fingerprint: str
 
 
+class Paused(BaseModel):
+    """A site that is paused, but whose status cannot be read. `GET /v1/status` says why."""
+
+    problems: list[Literal["paused", "invalid_installation"]]
+
+
 class Log(BaseModel):
     """The latest lines of a log, oldest first."""
 
@@ -178,17 +189,25 @@ def run_doctor(hospital: HospitalDep, context: ContextDep, task: Digest | None =
     return context.start_job(partial(_run_doctor, hospital, hospital.find_offer(task) if task else None))
 
 
-@operate.put("/v1/pause")
-def pause(hospital: HospitalDep) -> HospitalStatus:
+@emergency.put("/v1/pause")
+async def pause(context: ContextDep) -> HospitalStatus | Paused:
     """Stop all work, even within a round."""
-    hospital.set_paused(True)
-    return hospital.read_status()
+    return await anyio.to_thread.run_sync(_pause, context.settings_file, limiter=_PAUSE_THREADS)
+
+
+def _pause(file: Path) -> HospitalStatus | Paused:
+    pause_site(file)
+    try:
+        with translate_errors():
+            return Hospital.load(file).read_status()
+    except CommandError:
+        return Paused(problems=["paused", "invalid_installation"])
 
 
 @operate.delete("/v1/pause")
 def resume(hospital: HospitalDep) -> HospitalStatus:
     """Allow work again."""
-    hospital.set_paused(False)
+    resume_site(hospital.file)
     return hospital.read_status()
 
 
@@ -524,4 +543,6 @@ def _read_health(file: Path) -> Health:
     return Health(status.problems, {status.name: version}, status.certificate_expires_unix_s)
 
 
-API = MachineApi("Collegium hospital", (read, operate, policy), _configure, Hospital.load, _read_health)
+API = MachineApi(
+    "Collegium hospital", (read, emergency, operate, policy), _configure, Hospital.load, _read_health
+)

@@ -46,15 +46,20 @@ SpecOption = Annotated[
 DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")]
 
 
-def open_hospital(config: ConfigOption = None) -> "Hospital":
-    """Switch from root to the site's user for good, and load the hospital."""
+def _open_settings_file(config: ConfigOption = None) -> Path:
+    """Switch from root to the site's user for good, and return the path of the settings."""
     from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
+
+    become_owner(file := find_settings("hospital", config))
+    return file
+
+
+def open_hospital(config: ConfigOption = None) -> "Hospital":
+    """Switch from root to the site's user for good, and load the hospital."""
     from tier_local.hospital.operations import Hospital
 
-    file = find_settings("hospital", config)
-    become_owner(file)
-    return Hospital.load(file)
+    return Hospital.load(_open_settings_file(config))
 
 
 HospitalDep = Annotated["Hospital", open_hospital]
@@ -226,17 +231,24 @@ def status(hospital: HospitalDep) -> CommandResult:
 
 
 @app.result_command("pause")
-def pause(hospital: HospitalDep) -> CommandResult:
+def pause(config: ConfigOption = None) -> CommandResult:
     """Stop all work, even in the middle of a round, until `resume`."""
-    hospital.set_paused(True)
-    audit_command(hospital.file, "pause")
+    from tier_local.hospital.pause import pause_site
+
+    pause_site(file := _open_settings_file(config))
+    try:
+        audit_command(file, "pause")
+    except Exception as error:  # whatever is wrong with the log, the pause has succeeded
+        print_status(f"the site is paused, but the audit log lacks that: {error}")
     return CommandResult({"is_paused": True}, "the site refuses all work")
 
 
 @app.result_command("resume")
 def resume(hospital: HospitalDep) -> CommandResult:
     """Allow work again after `pause`."""
-    hospital.set_paused(False)
+    from tier_local.hospital.pause import resume_site
+
+    resume_site(hospital.file)
     audit_command(hospital.file, "resume")
     return CommandResult({"is_paused": False}, "the site accepts work on approved tasks")
 

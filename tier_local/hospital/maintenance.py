@@ -1,5 +1,6 @@
 """Backup and upgrade of a hospital's installation."""
 
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -7,6 +8,7 @@ from typing import BinaryIO
 from collegium.cli.output import print_status
 from collegium.machine.backup_archive import open_backup
 from collegium.machine.commands import run_as_owner
+from collegium.system.text_file import read_text
 from contracts.digests import ZERO_DIGEST
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
@@ -17,7 +19,7 @@ from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.site.policy.defaults import convert_old_policy
 from tier_local.site.policy.privacy_budget import RESTORED_FILE, update_marks
-from tier_local.site.policy.schema import read_policy
+from tier_local.site.policy.schema import KILL_SWITCH_FILE, load_fields, read_policy
 from tier_local.site.settings import SITE_LOG_FILE
 
 RESTORE_NOTICE = (
@@ -46,11 +48,12 @@ def upgrade(file: Path) -> dict[str, str]:
 def _write_backup(file: Path, out: BinaryIO) -> None:
     settings, home = HospitalSettings.read(file), file.parent
     state = settings.state_folder
-    kill_switch = read_policy(settings.policy_file, convert_old_policy).kill_switch_file
+    # A backup with an invalid policy could not be restored.
+    read_policy(settings.policy_file, convert_old_policy)
     with open_backup(out, "hospital", file, settings.api) as backup:
         backup.add_files(settings.policy_file)
         # A restored site starts paused, because it would train on records that were withdrawn since.
-        backup.add_bytes(settings.policy_file.with_name(kill_switch), b"")
+        backup.add_bytes(settings.policy_file.with_name(KILL_SWITCH_FILE), b"")
         backup.add_entries(settings.kit, *CONFIG_FOLDERS)
         backup.add_entries(home, settings.signed_file(file).name)
         backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
@@ -76,7 +79,12 @@ def _upgrade_policy(file: Path) -> None:
         read_policy(file)
     except PolicyRefusalError:
         # This raises again unless the old schema was the only fault.
-        replace_policy(file, read_policy(file, convert_old_policy))
+        policy = read_policy(file, convert_old_policy)
+        # The old schema let the policy name the kill switch. An upgrade must not end a pause.
+        old_switch = file.parent / str(load_fields(read_text(file)).get("kill_switch_file", KILL_SWITCH_FILE))
+        if os.path.lexists(old_switch) and not os.path.lexists(switch := file.with_name(KILL_SWITCH_FILE)):
+            switch.touch(mode=0o600)
+        replace_policy(file, policy)
         print_status(
             f"{file} now requires differential privacy for every data set, and approves no task. Approve "
             "your tasks again with `collegium hospital approve`, and have your network do the same."

@@ -19,7 +19,7 @@ from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import Check
-from collegium.system.files import atomic_writer, locked_folder, read_untrusted_file, sync_folder
+from collegium.system.files import atomic_writer, locked_folder, read_untrusted_file
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
@@ -43,7 +43,6 @@ from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
 from tier_local.provisioning.kit import Kit
 from tier_local.report import Progress
-from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.runners.sandbox_profiles import build_site_profile
@@ -222,10 +221,13 @@ class Hospital:
             if not connection.is_connected:
                 problems.append("not_connected")
         try:
+            require_kill_switch_off(settings.policy_file)
+        except PolicyRefusalError:
+            problems.append("paused")
+        try:
             policy = self.read_policy()
-            require_kill_switch_off(settings.policy_file, policy)
-        except PolicyRefusalError as error:
-            problems.append("paused" if error.rule is Rule.KILL_SWITCH else "invalid_policy")
+        except PolicyRefusalError:
+            problems.append("invalid_policy")
         return HospitalStatus(
             name=settings.name,
             network=settings.network,
@@ -270,23 +272,13 @@ class Hospital:
                 new = parse_policy(json.dumps({**old.model_dump(mode="json", by_alias=True), **changes}))
             except ValueError as error:
                 raise bad_input(str(error), "invalid_policy") from None
-            # Renaming the kill switch would end a pause.
-            if (new.site, new.kill_switch_file) != (old.site, old.kill_switch_file):
-                raise bad_input(f"site and kill_switch_file can be changed only in {file}", "invalid_policy")
+            if new.site != old.site:
+                raise bad_input(f"site can be changed only in {file}", "invalid_policy")
             if (new.grants, new.datasets) != (old.grants, old.datasets):
                 message = "grants and datasets change only by approving, registering and waiving"
                 raise bad_input(message, "invalid_policy")
             approval.replace_policy(file, new)
         return new
-
-    def set_paused(self, is_paused: bool) -> None:
-        """Stop all work, even within a round, or allow it again. A pause survives a restart."""
-        switch = self.settings.policy_file.with_name(self.read_policy().kill_switch_file)
-        if is_paused:
-            switch.touch(mode=0o600)
-        else:
-            switch.unlink(missing_ok=True)
-        sync_folder(switch.parent)
 
     def list_offers(self) -> list[TaskSpec]:
         """Return the specs that the network has offered, newest first. They are untrusted."""

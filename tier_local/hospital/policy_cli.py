@@ -103,7 +103,7 @@ def _find_refusals(file: Path, policy: "Policy", spec: "TaskSpec") -> Iterator[P
     from tier_local.site.policy.schema import find_refusals, require_kill_switch_off
 
     try:
-        require_kill_switch_off(file, policy)
+        require_kill_switch_off(file)
     except PolicyRefusalError as error:
         yield error
     yield from find_refusals(policy, spec, "train", time.time())

@@ -120,7 +120,7 @@ def _check_worker_network(hospital: HospitalSettings) -> Iterator[Check]:
 def _check_policy(hospital: HospitalSettings) -> str:
     file = hospital.policy_file
     policy = read_policy(file)
-    require_kill_switch_off(file, policy)
+    require_kill_switch_off(file)
     if policy.site != hospital.name:
         raise InnerRoundError(f"{file} is the policy of {policy.site}: set its `site` to {hospital.name}")
     found = f"{file} has the digest {policy.digest}"

@@ -184,7 +184,7 @@ class Scope:
             )
 
     def _require_in_force(self, policy: Policy) -> None:
-        require_kill_switch_off(self.settings.policy_file, policy)
+        require_kill_switch_off(self.settings.policy_file)
         if policy.site != self.settings.site:
             raise PolicyRefusalError(
                 Rule.SITE, f"the policy is for {policy.site}, but this site is {self.settings.site}"

@@ -37,7 +37,6 @@ def build_default_policy(site: str) -> dict[str, object]:
         "share_gradients": False,
         "share_error_messages": False,
         "share_egress_summary": False,
-        "kill_switch_file": "STOP",
     }
 
 
@@ -50,7 +49,11 @@ def convert_old_policy(text: str) -> str:
     if not isinstance(old, dict) or old.get("schema") != OLD_SCHEMA:
         return text
     default = build_default_policy("")
-    fields = {name: value for name, value in old.items() if name not in ("tasks", "task_datasets")}
+    fields = {
+        name: value
+        for name, value in old.items()
+        if name not in ("tasks", "task_datasets", "kill_switch_file")
+    }
     fields |= {name: default[name] for name in ("schema", "grants", "datasets")}
     if isinstance(limits := old.get("privacy"), dict):
         fields["privacy"] = {name: value for name, value in limits.items() if name != "unit"}

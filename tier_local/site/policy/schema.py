@@ -43,6 +43,8 @@ from tier_local.network import SiteName
 from tier_local.rules import Rule
 
 MAX_POLICY_BYTES = 1 << 16
+KILL_SWITCH_FILE = "STOP"
+"""All work is refused while this file exists next to the policy. It is fixed, so a pause needs no policy."""
 OLD_SCHEMA = "collegium.policy/1"
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
@@ -59,12 +61,6 @@ def _validate_time_zone(name: str) -> str:
         ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise ValueError("unknown time zone; use an IANA name such as Europe/Berlin") from error
-    return name
-
-
-def _validate_file_name(name: str) -> str:
-    if Path(name).name != name or name in (".", ".."):
-        raise ValueError("must be a file name without a folder")
     return name
 
 
@@ -200,10 +196,6 @@ class Policy(_PolicyModel):
     """Whether error messages may be sent to the server. They never are once records were opened."""
     share_egress_summary: bool
     """Whether replies include a summary of the egress log, which the network reports to the hub."""
-    kill_switch_file: Annotated[
-        str, StringConstraints(min_length=1, max_length=255), AfterValidator(_validate_file_name)
-    ]
-    """All work is refused while a file of this name exists in the policy's folder."""
 
     @model_validator(mode="after")
     def _check_peers(self) -> Self:
@@ -423,12 +415,12 @@ def read_policy(path: Path, convert: Callable[[str], str] = str) -> Policy:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error}") from error
 
 
-def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
+def require_kill_switch_off(policy_file: Path) -> None:
     """Raise `PolicyRefusalError` if the hospital has stopped all work by creating its kill switch file.
 
-    Also raises if that cannot be checked. The policy names the file, relative to `policy_file`'s folder.
+    Also raises if that cannot be checked. The policy itself is not read.
     """
-    switch = policy_file.parent / policy.kill_switch_file
+    switch = policy_file.with_name(KILL_SWITCH_FILE)
     try:
         switch.lstat()
     except FileNotFoundError:

@@ -115,7 +115,7 @@ def test_stale_policy_change_cannot_undo_a_refusal(client: TestClient) -> None:
     [
         {"min_record": 5},
         {"min_records": "5"},
-        {"kill_switch_file": "policy.json"},
+        {"site": "south"},
         {"privacy": None},
         {"datasets": {"default": {"privacy_waived": True}}},
         {"grants": {SPEC.digest: GRANT}},

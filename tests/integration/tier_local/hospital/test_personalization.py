@@ -31,6 +31,7 @@ from tier_local.data.records import RECORD_FILES, count_lines
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.api import API
 from tier_local.hospital.operations import Hospital, Registration
+from tier_local.hospital.pause import pause_site
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.policy.approval import build_grant, store_offered_task
@@ -134,7 +135,7 @@ def test_a_refusal_during_the_work_keeps_the_earlier_result(
     hospital, before = site.hospital, personalize(site, task)
     actions = {
         Rule.CONSENT: lambda _: hospital.withdraw([], [1], [], dry_run=False),
-        Rule.KILL_SWITCH: lambda _: hospital.set_paused(True),
+        Rule.KILL_SWITCH: lambda _: pause_site(hospital.file),
         Rule.DATASETS: lambda _: hospital.approve_task(task.spec, build_grant("default", 1, ["train"])),
     }
     with pytest.raises(PolicyRefusalError) as refusal:

@@ -16,6 +16,7 @@ from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.hospital.operations import Hospital
+from tier_local.hospital.pause import pause_site, resume_site
 from tier_local.messages import UpdateReply
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import delete_checkpoints
@@ -148,10 +149,10 @@ def test_refused_requests_cannot_fill_the_egress_log(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_local.site.failures.MAX_LOGGED_FAILURES_PER_DAY", 3)
-    site.hospital.set_paused(True)
+    pause_site(site.hospital.file)
     assert {work_anew(site, task) for _ in range(6)} == {Rule.KILL_SWITCH}
     assert len(read_rows(site.home / "state")) == 3
-    site.hospital.set_paused(False)
+    resume_site(site.hospital.file)
     site.hospital.revoke_task(task.spec.digest)
     assert {work_anew(site, task) for _ in range(3)} == {Rule.TASKS}
     assert len(read_rows(site.home / "state")) == 4

@@ -112,8 +112,6 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
         ({"grant": {"expires_unix_s": None}}, "expires_unix_s"),
         ({"share_error_messages": "no"}, "share_error_messages"),
         ({"share_error_messages": 0}, "share_error_messages"),
-        ({"kill_switch_file": "../STOP"}, "kill_switch_file"),
-        ({"kill_switch_file": ".."}, "kill_switch_file"),
         ({"datasets": {"stays": {"privacy_waived": "no"}}}, "privacy_waived"),
         ({"hours": {"time_zone": "Mars/Olympus", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "../../etc/passwd", "windows": []}}, "time_zone"),
@@ -197,20 +195,19 @@ def test_another_users_file_permits_nothing(file: Path) -> None:
 
 
 def test_kill_switch_is_checked_every_time(tmp_path: Path, file: Path) -> None:
-    policy = read_policy(file)
-    require_kill_switch_off(file, policy)
+    require_kill_switch_off(file)
     (tmp_path / "STOP").touch()
     with pytest.raises(PolicyRefusalError) as caught:
-        require_kill_switch_off(file, policy)
+        require_kill_switch_off(file)
     assert caught.value.rule is Rule.KILL_SWITCH
     (tmp_path / "STOP").unlink()
-    require_kill_switch_off(file, policy)
+    require_kill_switch_off(file)
 
 
 def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> None:
     (tmp_path / "STOP").symlink_to(tmp_path / "nothing")
     with pytest.raises(PolicyRefusalError):
-        require_kill_switch_off(file, read_policy(file))
+        require_kill_switch_off(file)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,61 @@
+"""A hospital's emergency stop. It needs no valid policy or settings, no lock and no free disk block."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from collegium.cli.output import CommandError
+from collegium.system.files import sync_folder
+from tier_local.errors import InvalidInputError
+from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.provisioning.kit import SITE_FILES_FOLDER
+from tier_local.site.policy.schema import KILL_SWITCH_FILE
+from tier_local.site.settings import SiteFile
+
+
+def pause_site(settings_file: Path) -> None:
+    """Stop all work, even within a round. The pause survives a restart.
+
+    Raises:
+        CommandError: A kill switch cannot be created.
+    """
+    failures = []
+    for switch in _find_kill_switches(settings_file):
+        try:
+            with suppress(FileExistsError):
+                os.close(os.open(switch, os.O_CREAT | os.O_EXCL, 0o600))
+            sync_folder(switch.parent)
+        except OSError as error:
+            failures.append(f"{switch}: {error.strerror}")
+    if failures:
+        remedy = "create the file as root, or stop the site with `systemctl stop collegium-hospital`"
+        raise CommandError(
+            f"the site may still be working ({'; '.join(failures)}): {remedy}", code="not_paused"
+        )
+
+
+def resume_site(settings_file: Path) -> None:
+    """Allow work again."""
+    for switch in _find_kill_switches(settings_file):
+        with suppress(FileNotFoundError):
+            switch.unlink()
+            sync_folder(switch.parent)
+
+
+def _find_kill_switches(settings_file: Path) -> list[Path]:
+    """Return the kill switch that a running site checks, and the one for its next start, if they differ."""
+    try:
+        settings = HospitalSettings.read(settings_file)
+        kit, policy_file = settings.kit, settings.policy_file
+    except InvalidInputError:
+        # A running site outlives an invalid edit of its settings.
+        kit, policy_file = (
+            settings_file.parent / HospitalSettings.model_fields[name].default
+            for name in ("kit", "policy_file")
+        )
+    folders = []
+    for file in (kit / SITE_FILES_FOLDER).glob("*.json"):
+        with suppress(InvalidInputError):
+            folders.append(SiteFile.load(file.parent, file.stem).policy_file.parent)
+    existing = dict.fromkeys(filter(os.path.exists, (*folders, policy_file.parent)))
+    return [folder / KILL_SWITCH_FILE for folder in existing or [policy_file.parent]]
