@@ -54,6 +54,10 @@ class ModelNotFoundError(InvalidInputError):
     """A task's base model is not in the cache."""
 
 
+class PluginError(InvalidInputError):
+    """A plugin's kind failed. The plugin may have written the message, so a site never sends it."""
+
+
 class DeviceUnavailableError(InvalidInputError):
     """The configured device or attention implementation cannot be used on this machine."""
 

@@ -106,6 +106,13 @@ _SYSTEM_CALLS = {
 }
 # Per machine: the syscall numbers of seccomp, and of sendto, sendmsg and sendmmsg.
 _NETWORK_CALLS = {"x86_64": (317, (44, 46, 307)), "aarch64": (277, (206, 211, 269))}
+# Per machine: the syscall numbers of the variants of chmod, chown, setxattr and removexattr.
+_PERMISSION_CALLS = {
+    "x86_64": (90, 91, 268, 452, 92, 93, 94, 260, 188, 189, 190, 463, 197, 198, 199, 466),
+    "aarch64": (52, 53, 452, 54, 55, 5, 6, 7, 463, 14, 15, 16, 466),
+}
+_SKIP = 0x00050000
+"""Returns 0 without making the call."""
 _SEND_FLAGS_ARGUMENTS = (3, 2, 3)
 _DENY, _NOTIFY, _ALLOW = 0x00050000 | errno.EACCES, 0x7FC00000, 0x7FFF0000
 _SET_MODE_FILTER, _NEW_LISTENER = 1, 8
@@ -151,7 +158,7 @@ class Sandbox:
     nccl: bool = False
     """Whether it may use what NCCL needs between GPUs: /dev/shm, Unix datagram sockets and InfiniBand."""
     isolated: bool = False
-    """Whether it gets no IP sockets at all, and cannot leave its process group. For other people's code."""
+    """For other people's code: it gets no IP sockets, no new process group, and cannot change permissions."""
     user: str | None = None
     """The user to switch to; needs root."""
 
@@ -308,6 +315,15 @@ def _existing(paths: Iterable[str | Path], rights: int) -> Iterator[tuple[Path, 
     return ((Path(path), rights) for path in paths if os.path.exists(path))
 
 
+def is_isolated() -> bool:
+    """Return whether this process is in an ``isolated`` sandbox, the only one that denies it a TCP socket."""
+    try:
+        socket.socket().close()
+    except PermissionError:
+        return True
+    return False
+
+
 def interpreter_folders() -> list[Path]:
     """Return the folders of this Python, its libraries and Collegium's packages."""
     # Not sys.prefix: without ``site`` it does not name the virtual environment.
@@ -436,6 +452,9 @@ def _install_seccomp_filters(sandbox: Sandbox) -> None:
     if sandbox.isolated:
         for call in group_calls:
             _deny_syscall(call)
+        # Landlock covers none of these. They are skipped, because libraries fail if they cannot copy a mode.
+        for call in _PERMISSION_CALLS[_require_machine()]:
+            _deny_syscall(call, action=_SKIP)
         # Landlock's rules for ports cover neither UDP nor MPTCP, nor listening without `bind`.
         _deny_syscall(socket_call, _match_family(_AF_UNIX, is_among=False))
     limits_ports = sandbox.connect_ports is not None or sandbox.loopback_only
@@ -470,9 +489,9 @@ def _require_machine() -> str:
     return platform.machine()
 
 
-def _deny_syscall(call: int, *conditions: _Argument) -> None:
-    """Fail a syscall with EACCES whenever its arguments meet all the conditions."""
-    program = _build_filter(call, conditions, _DENY)
+def _deny_syscall(call: int, *conditions: _Argument, action: int = _DENY) -> None:
+    """Block a syscall, by default with EACCES, whenever its arguments meet all the conditions."""
+    program = _build_filter(call, conditions, action)
     _check_result("seccomp", _LIBC.prctl(_PR_SET_SECCOMP, 2, ctypes.byref(program), 0, 0))
 
 

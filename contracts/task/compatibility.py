@@ -40,7 +40,7 @@ class Feature(Enum):
     EXAMPLE = "an example record", "example"
     STRATUM_WEIGHTS = "equal weights for strata", "data.stratum_weights"
     VOTE_LIMIT = "max_vote_examples", "data.max_vote_examples"
-    PLUGIN = "a plugin", "plugin"
+    PLUGIN_KIND = "a plugin's kind", "data.kind"
     PLUGIN_TRAINER = "a plugin's trainer", "training.trainer"
     PEER_WORKFLOW = "a workflow other than fedavg", "training.workflow"
     MASKING = "secure aggregation", "training.secure_aggregation"
@@ -59,6 +59,7 @@ class Feature(Enum):
     # Of a model.
     FLOAT32 = "a causal language model in float32", ""
     BATCH_NORM = "batch normalization", ""
+    BATCH_STATISTICS = "a layer with batch or running statistics", ""
     # Of a hospital.
     WORKERS = "training on workers", "workers"
     FSDP = "fsdp", "workers.strategy"
@@ -103,7 +104,11 @@ CONFLICTS = (
     Conflict((_F.GRADIENT_AVERAGING, _F.BATCH_NORM), "running statistics have no gradient"),
     Conflict((_F.WEIGHT_DECAY, _F.FULL, _F.GRADIENT_AVERAGING), "the server lacks the base weights; use 0"),
     # Differential privacy
-    Conflict((_F.PLUGIN, _F.PRIVACY), "its code could mix patients"),
+    Conflict((_F.PLUGIN_TRAINER, _F.PRIVACY), "only the built-in trainer clips gradients and adds noise"),
+    Conflict(
+        (_F.PRIVACY, _F.PLUGIN_KIND, _F.BATCH_STATISTICS),
+        "such a layer mixes patients; use GroupNorm or LayerNorm",
+    ),
     Conflict((_F.TINY_CLIP_NORM, _F.PRIVACY), "gradient norms would underflow"),
     Conflict((_F.GRADIENT_AVERAGING, _F.PRIVACY), "its gradients get no noise"),
     Conflict((_F.EPOCHS, _F.PRIVACY), "the steps would depend on the data; set only steps"),

@@ -17,6 +17,7 @@ from pathlib import PurePosixPath
 from typing import Literal, Self
 
 from packaging.requirements import Requirement
+from packaging.version import Version
 from pydantic import TypeAdapter
 
 from contracts.digests import sha256_digest
@@ -27,6 +28,8 @@ from contracts.task.training import BUILTIN_TRAINER
 
 MAX_PLUGIN_BYTES = 16 << 20
 """Limits the wheel, and also its unpacked files."""
+LOCK_FILE = "requirements.lock"
+"""In a plugin's project, and in its wheel's `.dist-info` folder."""
 Interface = Literal["function", "nvflare_script", "flock_model"]
 
 _KINDS_GROUP = "collegium.kinds"
@@ -40,6 +43,7 @@ _PATH = re.compile(r"(\w[\w.+\-]{0,199}/){0,16}\w[\w.+\-]{0,199}", re.ASCII)
 _TARGET = re.compile(r"\w+(\.\w+)*(:\w+(\.\w+)*)?", re.ASCII)
 _NOT_FROM_AN_INDEX = re.compile(r"[@/\\]|===|\.(whl|zip|tar|t[bglx]z)\b", re.IGNORECASE)
 """Matches a requirement that pip would take for a URL or a path, and might build."""
+_LOCK_LINE = re.compile(r"([a-z0-9][a-z0-9\-]*)==([\w.!+]+)((?: +--hash=sha256:[0-9a-f]{64})+)", re.ASCII)
 _MISLEADING = re.compile("\r(?!\n)|[\x00-\x08\x1b\u202a-\u202e\u2066-\u2069]")
 """Matches characters with which code can look like a comment (CVE-2021-42574)."""
 _NOT_SOURCE = (".pyc", ".pth", ".so", ".pyd")
@@ -54,6 +58,35 @@ class TrainerEntry:
 
 
 @dataclass(frozen=True)
+class LockedPackage:
+    """A dependency's normalized name and exact version, and the SHA-256 of each wheel that may provide it."""
+
+    name: str
+    version: str
+    hashes: tuple[str, ...]
+
+    def __str__(self) -> str:
+        hashes = (f"--hash=sha256:{each}" for each in self.hashes)
+        return " \\\n    ".join([f"{self.name}=={self.version}", *hashes])
+
+
+def parse_lock(text: str) -> tuple[LockedPackage, ...]:
+    """Parse a pip requirements file in which every line is a pinned version with hashes.
+
+    Raises:
+        ValueError: It has anything else, such as an option for pip, or names a package twice.
+    """
+    packages: dict[str, LockedPackage] = {}
+    for line in text.replace("\\\n", " ").splitlines():
+        if line.strip() and not line.startswith("#"):
+            if not (found := _LOCK_LINE.fullmatch(line)) or found[1] in ("collegium", *packages):
+                raise ValueError(f"{LOCK_FILE} needs one NAME==VERSION with hashes per package, not {line!r}")
+            hashes = tuple(each.rpartition(":")[2] for each in found[3].split())
+            packages[found[1]] = LockedPackage(found[1], str(Version(found[2])), hashes)
+    return tuple(packages.values())
+
+
+@dataclass(frozen=True)
 class PluginWheel:
     """The contents of a plugin.
 
@@ -62,7 +95,8 @@ class PluginWheel:
         name: The package's name and version, as its author states them.
         kinds: Each task kind's `module:class`, by name.
         trainers: The trainers by name.
-        requirements: The packages that it needs. The digest covers their names, but not their code.
+        requirements: The packages that it needs.
+        lock: All that they need, directly or not, except for the packages that Collegium itself depends on.
         files: Each file's contents, by relative path.
     """
 
@@ -71,6 +105,7 @@ class PluginWheel:
     kinds: Mapping[str, str]
     trainers: Mapping[str, TrainerEntry]
     requirements: tuple[Requirement, ...]
+    lock: tuple[LockedPackage, ...]
     files: Mapping[str, bytes]
 
     @classmethod
@@ -78,13 +113,18 @@ class PluginWheel:
         """Validate a wheel.
 
         Raises:
-            InvalidPluginError: It is malformed, too large, holds compiled code, or adds no kind or trainer.
+            InvalidPluginError: It is malformed, too large, holds compiled code, adds no kind or trainer, or
+                has dependencies but no lock.
         """
         try:
             files = _unpack(data)
             metadata = message_from_string(_read_metadata(files, "METADATA"))
             kinds, trainers = _parse_entry_points(files)
-            requirements = tuple(_parse_requirements(metadata.get_all("Requires-Dist", [])))
+            requirements = tuple(parse_requirements(metadata.get_all("Requires-Dist", [])))
+            has_lock = any(name.endswith(f".dist-info/{LOCK_FILE}") for name in files)
+            if requirements and not has_lock:
+                raise ValueError("its dependencies are not locked; build it with `collegium plugin build`")
+            lock = parse_lock(_read_metadata(files, LOCK_FILE)) if has_lock else ()
         except (
             ValueError,
             RuntimeError,
@@ -97,7 +137,7 @@ class PluginWheel:
         ) as error:
             raise InvalidPluginError(sanitize_excerpt(f"not a valid plugin: {error}")) from error
         name = sanitize_excerpt(f"{metadata['Name']} {metadata['Version']}")
-        return cls(sha256_digest(data), name, kinds, trainers, requirements, files)
+        return cls(sha256_digest(data), name, kinds, trainers, requirements, lock, files)
 
     def require(self, kind: str, trainer: str) -> None:
         """Raise `InvalidPluginError` unless a task's kind and trainer are built in or in this plugin."""
@@ -145,8 +185,8 @@ def _check_source(name: str, data: bytes) -> None:
         raise ValueError(f"{name} must be UTF-8 without control characters, which could hide code")
 
 
-def _parse_requirements(lines: Iterable[str]) -> Iterator[Requirement]:
-    """Yield all requirements, also those for other machines, because a reviewer must see them."""
+def parse_requirements(lines: Iterable[str]) -> Iterator[Requirement]:
+    """Yield all requirements, also those for other machines, for a reviewer to see. Raises `ValueError`."""
     for requirement in map(Requirement, lines):
         if _NOT_FROM_AN_INDEX.search(str(requirement)):
             raise ValueError(

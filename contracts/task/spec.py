@@ -152,7 +152,7 @@ class TaskSpec(SpecModel):
             Feature.EXAMPLE: self.example is not None,
             Feature.STRATUM_WEIGHTS: len(get_strata(data)) > 1 and data.loss_weights == "equal",
             Feature.VOTE_LIMIT: data.max_vote_examples is not None,
-            Feature.PLUGIN: self.plugin is not None,
+            Feature.PLUGIN_KIND: not is_builtin_kind(data.kind),
             Feature.PLUGIN_TRAINER: training.trainer != BUILTIN_TRAINER,
             Feature.PEER_WORKFLOW: training.workflow != "fedavg",
             Feature.MASKING: training.secure_aggregation,

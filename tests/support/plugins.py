@@ -1,8 +1,10 @@
 """Plugins for tests."""
 
 import io
+import tempfile
 import zipfile
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from textwrap import dedent
 
 
@@ -13,11 +15,12 @@ def make_wheel(
     requires: Sequence[str] = (),
     files: Mapping[str, str] | None = None,
 ) -> bytes:
-    """Return a wheel with the module `own_code`, and one entry point named `own`."""
+    """Return a wheel with the module `own_code`, and one entry point named `own`. Nothing is locked."""
     contents = {
         "own_code.py": dedent(code),
         "own-1.dist-info/METADATA": "Name: own\nVersion: 1\n"
         + "".join(f"Requires-Dist: {each}\n" for each in requires),
+        "own-1.dist-info/RECORD": "",
         "own-1.dist-info/entry_points.txt": f"[{group}]\nown = {target}\n",
     }
     with zipfile.ZipFile(data := io.BytesIO(), "w") as archive:
@@ -27,4 +30,18 @@ def make_wheel(
 
 
 def make_script_wheel(code: str, requires: Sequence[str] = ()) -> bytes:
-    return make_wheel(code, "collegium.nvflare_scripts", "own_code", requires)
+    return lock_wheel(make_wheel(code, "collegium.nvflare_scripts", "own_code", requires))
+
+
+def make_kind_wheel(code: str) -> bytes:
+    """Return a wheel whose kind `own` is the class `Kind` in this code."""
+    return make_wheel(code, "collegium.kinds", "own_code:Kind")
+
+
+def lock_wheel(wheel: bytes) -> bytes:
+    """Lock a wheel's dependencies, from pip's index."""
+    # The hub's tests use this module too, and need none of a hospital's packages.
+    from tier_local.plugins.authoring import add_lock
+
+    with tempfile.TemporaryDirectory() as folder:
+        return add_lock(wheel, Path(folder, "requirements.lock"))

@@ -32,7 +32,7 @@ def build(
     folder: Annotated[Path, typer.Argument(help="The folder with pyproject.toml.")] = Path(),
     out: Annotated[Path | None, typer.Option(help="Folder for the wheel. Default: FOLDER/dist.")] = None,
 ) -> CommandResult:
-    """Build a plugin's wheel, and print the digest by which tasks and policies name it."""
+    """Lock a plugin's dependencies, build its wheel, and print the digest by which tasks name it."""
     from contracts.digests import file_digest
     from tier_local.plugins.authoring import build_wheel
 
@@ -59,7 +59,7 @@ def inspect(
 
 @app.result_command("install")
 def install(wheel: WheelArgument, model_cache: CacheOption = DEFAULT_CACHE) -> CommandResult:
-    """Install a plugin that you trust, to simulate, evaluate or export its tasks on this machine."""
+    """Install a plugin, to simulate, evaluate or export its tasks on this machine, in a sandbox."""
     from tier_local.plugins.store import install_plugin, read_wheel
 
     plugin = install_plugin(read_wheel(wheel), model_cache, print_status)

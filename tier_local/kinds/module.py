@@ -34,7 +34,7 @@ from tier_local.data.disclosure import find_contribution_limit, require_enough_p
 from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
-from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
+from tier_local.errors import InvalidInputError, PluginError, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import FieldLayout
@@ -320,7 +320,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             inputs, target = self.parse({column: record.fields[column] for column in self.data.columns})
             return ArrayExample(_to_array(inputs), _to_array(target), record.stratum), 0
         except Exception as error:  # A third party's code can raise anything, and quote the record.
-            if isinstance(error, InvalidRecordError) or is_out_of_memory(error):
+            if isinstance(error, InvalidRecordError | PluginError) or is_out_of_memory(error):
                 raise
             raise InvalidRecordError("the record", str(redact_error("parsing", error))) from None
 
@@ -452,7 +452,11 @@ class ModuleModel(TaskModel[ArrayExample]):
         # Running statistics get no noise, so under differential privacy they keep their initial values.
         if isinstance(self.adapter, ModuleWeights) and spec.privacy is None:
             self._batch_norms = self.adapter.batch_norms
-        if conflict := find_conflict(spec.features | {Feature.BATCH_NORM: bool(self._batch_norms)}):
+        features = {
+            Feature.BATCH_NORM: bool(self._batch_norms),
+            Feature.BATCH_STATISTICS: any(map(_learns_from_batches, self.adapter.module.modules())),
+        }
+        if conflict := find_conflict(spec.features | features):
             raise InvalidInputError(str(conflict))
         self.adapter.module.eval()
 
@@ -560,6 +564,13 @@ def _start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
         # Rounded, because every site recomputes the initial adapter, and logarithms differ in the last bit.
         bias.data = bias.new_tensor([round(math.log(share), 3) for share in shares])
     return bias
+
+
+def _learns_from_batches(layer: nn.Module) -> bool:
+    """Return whether a layer normalizes across examples, or would update running statistics in training."""
+    if getattr(layer, "track_running_stats", False):
+        return all(each.requires_grad for each in layer.parameters())
+    return isinstance(layer, nn.modules.batchnorm._BatchNorm)
 
 
 def _to_array(values: ArrayLike) -> NDArray[Any]:

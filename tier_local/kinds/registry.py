@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from pkgutil import resolve_name
 
-from contracts.task.data import LANGUAGE_KINDS, Data
+from contracts.task.data import LANGUAGE_KINDS, Data, ModuleData
 from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind
@@ -27,6 +27,8 @@ BUILTIN_KINDS: Mapping[str, str] = {
 def load_kind(data: Data, model_folder: Path | None, plugin: Plugin | None = None) -> AnyKind:
     """Set up the kind that a task's data section names, without loading the model's weights.
 
+    A plugin's kind runs in a sandboxed process, which lasts as long as the result or one of its models.
+
     Args:
         data: The `data` section of the task spec.
         model_folder: The folder of the task's base model, if it has one.
@@ -35,27 +37,30 @@ def load_kind(data: Data, model_folder: Path | None, plugin: Plugin | None = Non
     Raises:
         InvalidInputError: The kind is unknown, or does not fit the task or its model.
     """
+    if isinstance(data, ModuleData) and plugin and data.kind in plugin.wheel.kinds and not plugin.is_own:
+        from tier_local.kinds.sandboxed.kind import SandboxedKind
+
+        return SandboxedKind(data, model_folder, plugin)
     create: Callable[..., AnyKind] = import_kind(data.kind, plugin)
     return create(data, model_folder)
 
 
 def import_kind(name: str, plugin: Plugin | None) -> type[AnyKind]:
-    """Import a kind's class. Raises `InvalidInputError` unless it is built in or in the plugin."""
+    """Import a kind's class into this process.
+
+    Raises:
+        InvalidInputError: It is neither built in nor in the plugin, or is no valid kind.
+        SandboxError: `Plugin.import_object` refuses to run the plugin here.
+    """
     if name in BUILTIN_KINDS:
         builtin: type[AnyKind] = resolve_name(f"{__package__}.{BUILTIN_KINDS[name]}")
         return builtin
     if plugin is None or name not in plugin.wheel.kinds:
         known = [*BUILTIN_KINDS, *(plugin.wheel.kinds if plugin else ())]
         raise InvalidInputError(f"the kind {name} needs a plugin that has it; known: {', '.join(known)}")
-    from tier_local.kinds.module import ModuleKind
+    from tier_local.kinds.sandboxed.loader import import_plugin_kind
 
-    try:
-        kind = plugin.import_object(plugin.wheel.kinds[name])
-    except (ImportError, AttributeError, SyntaxError) as error:
-        raise InvalidInputError(f"cannot import the kind {name}: {error}") from error
-    if not (isinstance(kind, type) and issubclass(kind, ModuleKind)):
-        raise InvalidInputError(f"the kind {name} is not a subclass of ModuleKind")
-    return kind
+    return import_plugin_kind(name, plugin)
 
 
 def load_exam(trained: AnyKind, name: str, file: Path) -> tuple[AnyKind, list[Record]]:

@@ -1,11 +1,16 @@
 """Creating a plugin's project from the template, and building its wheel."""
 
+import io
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
+import zipfile
+from base64 import urlsafe_b64encode
+from email import message_from_bytes
+from hashlib import sha256
 from importlib.util import find_spec
 from keyword import iskeyword
 from pathlib import Path
@@ -13,8 +18,10 @@ from string import Template
 
 from collegium.system.files import atomic_write
 from contracts.task.data import is_builtin_kind
+from contracts.task.plugin import LOCK_FILE, parse_requirements
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, as_invalid_input
+from tier_local.plugins.environment import resolve_lock
 from tier_local.plugins.store import parse_wheel, read_wheel
 
 _TEMPLATE = Path(__file__).with_name("template")
@@ -46,10 +53,13 @@ def create_project(folder: Path) -> None:
 def build_wheel(project: Path, out_folder: Path) -> Path:
     """Build a project's wheel with the build backend that is installed here, and return its path.
 
-    The same source and backend give the same bytes, so a reviewer can reproduce the digest.
+    Its dependencies are locked in the project's `requirements.lock`, unless that file already locks the same
+    ones. The same source, lock and backend give the same bytes, so a reviewer can reproduce
+    the digest.
 
     Raises:
         InvalidInputError: The build fails, or its result is no valid plugin.
+        JobFailedError: The dependencies conflict, or one has no wheel.
     """
     if not (project / "pyproject.toml").is_file():
         raise InvalidInputError(f"{project} has no pyproject.toml; `collegium plugin new` creates a project")
@@ -70,10 +80,38 @@ def build_wheel(project: Path, out_folder: Path) -> Path:
         if done.returncode:
             raise InvalidInputError(f"cannot build {project}:\n{done.stderr[-2000:]}")
         (built,) = Path(scratch).glob("*.whl")
-        parse_wheel(data := read_wheel(built))
+        parse_wheel(data := add_lock(read_wheel(built), project / LOCK_FILE))
     out_folder.mkdir(parents=True, exist_ok=True)
     atomic_write(out_folder / built.name, data)
     return out_folder / built.name
+
+
+def add_lock(data: bytes, lock_file: Path) -> bytes:
+    """Return a wheel with the lock of its dependencies, if it has any. Rewrites an outdated `lock_file`."""
+    with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        files = {each.filename: (each, archive.read(each)) for each in archive.infolist()}
+    folder = next(name for name in files if name.endswith(".dist-info/METADATA")).removesuffix("METADATA")
+    declared = message_from_bytes(files[f"{folder}METADATA"][1]).get_all("Requires-Dist", [])
+    with as_invalid_input(ValueError):
+        if not (requirements := list(parse_requirements(declared))):
+            return data
+    header = "# Written by `collegium plugin build`. Delete this file to get newer versions.\n"
+    header += "".join(f"# requires {each}\n" for each in sorted(map(str, requirements))) + "\n"
+    if not (lock_file.exists() and f"{lock_file.read_text()}\n".startswith(header)):
+        atomic_write(
+            lock_file, (header + "".join(f"{each}\n" for each in resolve_lock(requirements))).encode()
+        )
+    lock, name = lock_file.read_text().encode(), folder + LOCK_FILE
+    entry, record = files.pop(f"{folder}RECORD")
+    digest = urlsafe_b64encode(sha256(lock).digest()).rstrip(b"=").decode()
+    added = [
+        (zipfile.ZipInfo(name), lock),
+        (entry, f"{name},sha256={digest},{len(lock)}\n".encode() + record),
+    ]
+    with zipfile.ZipFile(result := io.BytesIO(), "w") as archive:
+        for entry, contents in (*files.values(), *added):
+            archive.writestr(entry, contents)
+    return result.getvalue()
 
 
 def _copy(source: str, target: str) -> None:

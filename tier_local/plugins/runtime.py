@@ -23,6 +23,7 @@ import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 from torch.utils.data import DataLoader
 
+from collegium.system.sandbox import is_isolated
 from tier_local.errors import is_out_of_memory
 from tier_local.plugins.context import TrainerError, TrainingContext
 
@@ -129,6 +130,8 @@ def _main(request: Mapping[str, Any]) -> None:
     # A core dump would write records to a disk.
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     try:
+        if not is_isolated():
+            raise TrainerError("a plugin runs only in its sandbox")
         context = _load_context(request)
         _prepare_torch(context, request["gpu_memory_fraction"])
         _count_steps(lambda done: report("steps", done))

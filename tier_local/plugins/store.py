@@ -16,6 +16,7 @@ from typing import Any
 
 import collegium
 from collegium.system.files import atomic_write, locked_folder
+from collegium.system.sandbox import SandboxError, is_isolated
 from contracts.errors import InvalidPluginError
 from contracts.task import TaskSpec
 from contracts.task.data import is_builtin_kind
@@ -33,10 +34,18 @@ _imported: "Plugin | None" = None
 
 @dataclass(frozen=True)
 class Plugin:
-    """An installed plugin."""
+    """An installed plugin.
+
+    Attributes:
+        wheel: Its contents.
+        folder: Holds its code and its environment.
+        is_own: The user is its author, so its kind may run in this process. Only `draft` and `check_kind` set
+            this.
+    """
 
     wheel: PluginWheel
     folder: Path
+    is_own: bool = False
 
     @property
     def code_folder(self) -> Path:
@@ -52,9 +61,12 @@ class Plugin:
         """Import the plugin's `module:name` into this process, in which Collegium's packages take precedence.
 
         Raises:
+            SandboxError: This process is not in a plugin's sandbox, and the plugin is not the user's own.
             ImportError: The import fails, or another package has the module's name.
         """
         global _imported
+        if not (self.is_own or is_isolated()):
+            raise SandboxError(f"the plugin {self.wheel.name} may run only in its sandbox; use `load_kind`")
         with _import_lock:
             if _imported is not None and _imported.folder != self.folder:
                 _imported._unload()
@@ -110,7 +122,8 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
         progress: Receives a message before pip downloads the dependencies from its configured index.
 
     Raises:
-        InvalidInputError: The wheel is no valid plugin, or needs another version of Collegium.
+        InvalidInputError: The wheel is no valid plugin, or needs a package that is neither locked nor
+            Collegium's.
         JobFailedError: The dependencies cannot be installed.
     """
     wheel = parse_wheel(data)
@@ -126,7 +139,7 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
         for name in wheel.files:
             (plugin.code_folder / name).with_name(_BYTECODE_FOLDER).touch()
         try:
-            plugin.environment.create(wheel.requirements, progress)
+            plugin.environment.create(wheel.requirements, wheel.lock, progress)
         except BaseException:
             shutil.rmtree(plugin.folder, ignore_errors=True)
             raise

@@ -10,22 +10,19 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext
 from pathlib import Path
 from typing import IO, Any
 
 import numpy as np
 
-from collegium.system.environment import inherit_environment
 from collegium.system.processes import ProcessTree, kill_group
-from collegium.system.sandbox import Sandbox
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
 from contracts.sanitize import sanitize_excerpt
 from contracts.task.training import PLACEHOLDER
 from tier_local.errors import JobFailedError, PolicyRefusalError
-from tier_local.models.mapped_weights import exempt_from_memory_limit
 from tier_local.plugins.context import TrainerError, TrainingContext
+from tier_local.plugins.process import start_isolated
 from tier_local.plugins.store import Plugin
 from tier_local.rules import Rule
 from tier_local.training.task_model import ModelLoader
@@ -60,18 +57,18 @@ def run_trainer(
         PolicyRefusalError: It ran out of memory.
         ProtocolError: The result's tensors are not finite, or do not have the task's names and shapes.
     """
-    # Imported late, because it loads PyTorch.
-    from tier_local.plugins.state_dicts import StateDictConverter
+    # Imported late, so that refusals do not wait for it.
+    import torch
 
     spec = context.spec
     entry = plugin.wheel.trainers[spec.training.trainer]
     needs_state_dict = entry.interface != "function" and spec.adapter.method == "full"
-    converter = StateDictConverter(kind, spec) if needs_state_dict else None
+    converter = kind.load_model(spec, torch.device("cpu"), None).adapter if needs_state_dict else None
     parent = converter.to_state_dict(context.parent) if converter else context.parent
     request = _write_inputs(context, parent) | vars(entry) | {"gpu_memory_fraction": gpu_memory_fraction}
     tensors = _run_process(plugin, context, request, progress, show_output)
     if converter is not None:
-        tensors = converter.to_adapter(tensors)
+        tensors = converter.from_state_dict(tensors)
     if spec.aggregation.space == "updates":
         tensors = match_parent_rank(context.parent, tensors)
     spec.manifest.check(tensors)
@@ -132,12 +129,6 @@ def _run_process(
     show_output: bool,
 ) -> Tensors:
     folder, model_folder = context.folder.resolve(), request["model_folder"]
-    sandbox = Sandbox(
-        read=tuple(filter(None, [plugin.folder, model_folder])),
-        write=(folder,),
-        isolated=True,
-        gpus=context.device.type == "cuda",
-    )
     # The files are opened here, so that the trainer cannot replace one with a link to a file of the site.
     with (
         tempfile.TemporaryFile(dir=folder) as events,
@@ -151,27 +142,17 @@ def _run_process(
             "code_folder": plugin.code_folder,
         }
         (request_file := folder / "request.json").write_text(json.dumps(request, default=str))
-        # The trainer inherits the memory limit that this process has when it starts.
-        with exempt_from_memory_limit(model_folder) if model_folder else nullcontext():
-            process = tree.start(
-                sandbox.command(
-                    [
-                        str(plugin.environment.python),
-                        "-I",
-                        "-u",
-                        "-m",
-                        "tier_local.plugins.runtime",
-                        str(request_file),
-                    ]
-                ),
-                env=_build_environment(context),
-                cwd=folder,
-                start_new_session=True,
-                stdin=subprocess.DEVNULL,
-                stdout=output if show_output else subprocess.DEVNULL,
-                stderr=subprocess.STDOUT,
-                pass_fds=(events.fileno(), result.fileno()),
-            )
+        process = start_isolated(
+            tree,
+            [plugin.environment.python, "-I", "-u", "-m", "tier_local.plugins.runtime", request_file],
+            plugin_folder=plugin.folder,
+            model_folder=model_folder,
+            scratch_folder=folder,
+            gpu_index=(context.device.index or 0) if context.device.type == "cuda" else None,
+            threads=context.threads,
+            stdout=output if show_output else subprocess.DEVNULL,
+            pass_fds=(events.fileno(), result.fileno()),
+        )
         try:
             names = _follow(process, events, len(context.learning_rates), progress)
         except TrainerError as error:
@@ -214,17 +195,3 @@ def _follow(
             raise TrainerError(f"its process ended with exit code {process.returncode}")
         progress(done)
         time.sleep(_POLL_SECONDS)
-
-
-def _build_environment(context: TrainingContext) -> dict[str, str]:
-    # Lightning and the Transformers Trainer would spread over all GPUs that they see.
-    visible, index = os.environ.get("CUDA_VISIBLE_DEVICES"), context.device.index or 0
-    gpu = visible.split(",")[index] if visible else str(index)
-    return inherit_environment() | {
-        **dict.fromkeys(("HOME", "TMPDIR"), str(context.folder.resolve())),
-        "CUDA_VISIBLE_DEVICES": gpu if context.device.type == "cuda" else "",
-        "OMP_NUM_THREADS": str(context.threads),
-        "TOKENIZERS_PARALLELISM": "false",
-        "HF_HUB_OFFLINE": "1",
-        "WANDB_MODE": "disabled",
-    }

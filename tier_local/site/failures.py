@@ -9,6 +9,7 @@ from tier_local.errors import (
     InvalidInputError,
     JobFailedError,
     ModelNotFoundError,
+    PluginError,
     PolicyRefusalError,
     redact_error,
 )
@@ -49,7 +50,7 @@ def log_failure(scope: Scope, cause: Exception) -> tuple[InnerRoundError, bool]:
     elif scope.has_opened_records:
         # One error for all causes: its class or its place in the code could depend on a record.
         error = JobFailedError(_WORK_FAILED)
-    elif policy is None or not policy.share_error_messages:
+    elif policy is None or not policy.share_error_messages or isinstance(error, PluginError):
         error = strip_error_details(error)
     try:
         return _append(scope, policy, error)

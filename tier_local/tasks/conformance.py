@@ -24,6 +24,7 @@ from tier_local.data.records import Record
 from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind, EncodedDataset, ExportOptions
+from tier_local.tasks.check import check_data
 from tier_local.tasks.task import Task
 from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.learner import Learner
@@ -69,16 +70,14 @@ def check_kind(task: Task, data: DataSource, *, steps: int = 20) -> None:
     """
     if steps < 1:
         raise InvalidInputError("steps must be at least 1")
-    records = task.check(data).records
+    kind = task.load_own_kind()
+    records = check_data(kind, data, task.columns).records
     if len(records) < _MIN_RECORDS:
         raise InvalidInputError(f"the check needs {_MIN_RECORDS} usable records, and has {len(records)}")
     training = task.spec.training.model_copy(update={"schedule": Schedule()})
     spec = task.spec.model_copy(update={"privacy": None, "training": training})
     sample = random.Random(0).sample(records, min(len(records), _MAX_RECORDS))
-    trial, was_deterministic = (
-        _Trial(task.load_kind(), spec, sample, steps),
-        torch.get_deterministic_debug_mode(),
-    )
+    trial, was_deterministic = _Trial(kind, spec, sample, steps), torch.get_deterministic_debug_mode()
     try:
         for name, find_problem in _CHECKS.items():
             try:

@@ -4,6 +4,7 @@ import json
 import logging
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,7 @@ from tier_local.kinds.registry import DEFAULT_KIND, import_kind
 from tier_local.models import model_cache as models
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import Plugin, install_plugin, read_wheel
-from tier_local.tasks.check import CheckResult
+from tier_local.tasks.check import check_data
 from tier_local.tasks.task import Task
 
 DEFAULT_EPSILON = 8.0
@@ -90,7 +91,8 @@ def draft(
             learns little from a network with unusual patients.
         freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
-        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed.
+        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and
+            its kind runs in this process, outside any sandbox: pass only your own code.
         trainer: The name of the plugin's trainer.
         model_cache: The folder of base models and plugins.
         warn: Receives guesses, doubts and the copied values. Default: they are logged.
@@ -141,7 +143,7 @@ def draft(
         )
         settings = merge_settings(settings, kind_type.suggest(request))
         if epsilon is not None:
-            settings = _add_privacy(settings, Task(settings, cache).check(files), epsilon, delta)
+            settings = _add_privacy(settings, cache, files, epsilon, delta)
         if model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = (
@@ -227,13 +229,15 @@ def _separate_sites(
 def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:
     with tempfile.TemporaryDirectory() as scratch:
         wheel = build_wheel(plugin, Path(scratch)) if plugin.is_dir() else plugin
-        return install_plugin(read_wheel(wheel), cache, progress)
+        return replace(install_plugin(read_wheel(wheel), cache, progress), is_own=True)
 
 
 def _add_privacy(
-    settings: Settings, checked: CheckResult, epsilon: float, delta: float | None
+    settings: Settings, cache: Path, files: list[RowFile], epsilon: float, delta: float | None
 ) -> dict[str, Any]:
     """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
+    kind = (task := Task(settings, cache)).load_own_kind()
+    checked = check_data(kind, files, task.columns)
     unit, units = "patient", len(set(checked.patients))
     if not units:
         unit, units = "record", len(checked.lines)
@@ -247,7 +251,9 @@ def _add_privacy(
     }
     settings = merge_settings(settings, changes)
     try:
-        Draft.parse(settings).to_spec()
-    except ProtocolError as error:
+        if (spec := Draft.parse(settings).to_spec()).plugin:
+            # Only its model shows whether a plugin's kind mixes patients.
+            kind.create_initial_adapter(spec)
+    except (ProtocolError, InvalidInputError) as error:
         raise InvalidInputError(f"{error}. To train without differential privacy, {_OPT_OUT}") from error
     return settings

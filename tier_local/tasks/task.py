@@ -5,6 +5,7 @@ import tempfile
 import tomllib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Self
@@ -28,7 +29,7 @@ from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, rea
 from tier_local.kinds import load_kind
 from tier_local.kinds.base import AnyKind
 from tier_local.models import model_cache as models
-from tier_local.plugins.store import find_kind_plugin, find_plugin
+from tier_local.plugins.store import Plugin, find_kind_plugin, find_plugin
 from tier_local.privacy.accounting import calibrate, find_epsilon_violation
 from tier_local.tasks.check import CheckResult, check_data
 
@@ -143,14 +144,16 @@ class Task:
             )
 
     def load_kind(self) -> AnyKind:
-        """Return the task's kind, after fetching its base model if needed."""
+        """Return the task's kind, after fetching its base model if needed. A plugin's runs in a sandbox."""
         if self._kind is None:
-            spec, cache = self._spec_without_noise, self.model_cache
-            folder = models.find(self._base_model, cache)
-            kind = load_kind(spec.data, folder, find_kind_plugin(spec, cache))
-            kind.require_fits(spec)
-            self._kind = kind
+            self._kind = self._load_kind(find_kind_plugin(self._spec_without_noise, self.model_cache))
         return self._kind
+
+    def load_own_kind(self) -> AnyKind:
+        """Like `load_kind`, but run a plugin's kind in this process, so that its author can debug it."""
+        if (plugin := find_kind_plugin(self._spec_without_noise, self.model_cache)) is None:
+            return self.load_kind()
+        return self._load_kind(replace(plugin, is_own=True))
 
     def check(
         self,
@@ -210,6 +213,12 @@ class Task:
     @cached_property
     def _base_model(self) -> BaseModelSpec:
         return models.pin_digest(self._spec_without_noise.base_model, self.model_cache)
+
+    def _load_kind(self, plugin: Plugin | None) -> AnyKind:
+        spec = self._spec_without_noise
+        kind = load_kind(spec.data, models.find(self._base_model, self.model_cache), plugin)
+        kind.require_fits(spec)
+        return kind
 
     def _complete_spec(self, manifest: Manifest, adapter_digest: str) -> TaskSpec:
         computed = {

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
-from tier_local.errors import redact_error
+from tier_local.errors import PluginError, redact_error
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -33,7 +33,8 @@ class ErrorBoundary:
         except BaseException as error:  # A Rust library's panic is no `Exception`.
             if self.is_strict or error is self._exempted or isinstance(error, KeyboardInterrupt | SystemExit):
                 raise
-            self._causes[str(redact_error(what, error))] += 1
+            # The kind's own process has redacted it, where the traceback is.
+            self._causes[str(error if isinstance(error, PluginError) else redact_error(what, error))] += 1
             return None
 
     def exempt(self, callback: Callable[_P, None]) -> Callable[_P, None]:

@@ -20,7 +20,7 @@ from deploy.hub.ports import is_port_in_use
 from examples.common.payments import generate_payment
 from tests.support.kind_data import make_table
 from tests.support.paths import REPOSITORY
-from tests.support.plugins import make_wheel
+from tests.support.plugins import lock_wheel, make_wheel
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.flock.participant import Participant
@@ -70,7 +70,10 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
     )
     rows, task = list(map(generate_payment, range(100))), tomllib.loads((EXAMPLE / "task.toml").read_text())
     network = SimulatedNetwork(
-        tmp_path, [rows[:50], rows[50:]], task, make_wheel(MODEL, requires=["flock-sdk==0.0.3"], files=files)
+        tmp_path,
+        [rows[:50], rows[50:]],
+        task,
+        lock_wheel(make_wheel(MODEL, requires=["flock-sdk==0.0.3"], files=files)),
     )
     network.permit(destinations=["flock"])
     (dataset := tmp_path / "dataset.json").write_text(json.dumps(rows))

@@ -281,7 +281,8 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
         yield Risk(
             "custom_kind",
             f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
-            "updates and votes contain. It runs only after you have approved its plugin.",
+            "updates and votes contain. Any ε holds only if it treats each patient alone. It runs in a "
+            "sandbox, and only after you have approved its plugin.",
         )
     if data.max_tokens is not None and data.max_tokens < MIN_MAX_TOKENS:
         yield Risk(

@@ -10,12 +10,12 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from collegium.system.relay import listen_on_loopback
+from tier_local import wire
 from tier_local.devices import DeviceType
-from tier_local.errors import InvalidInputError, PolicyRefusalError, WorkerError
+from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError, WorkerError
 from tier_local.rules import Rule
 from tier_local.site.policy.resources import require_gpu_permission
 from tier_local.site.policy.schema import ResourceLimits
-from tier_local.site.workers import wire
 from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.launcher import launch
 
@@ -114,6 +114,8 @@ class WorkerGroup:
                         raise PolicyRefusalError(Rule(rule), f"{self._workers[worker]}: {detail}")
                     case ["invalid", detail]:
                         raise InvalidInputError(detail)
+                    case ["plugin", detail]:
+                        raise PluginError(detail)
                     case ["failure", detail]:
                         raise WorkerError(f"{self._workers[worker]}: {detail}")
                     case [event, *values]:

@@ -24,14 +24,20 @@ from collegium.system.garbage_collection import reduce_full_collections, restore
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
+from tier_local import wire
 from tier_local.devices import AttnImplementation, describe_device
-from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError, redact_error
+from tier_local.errors import (
+    InnerRoundError,
+    InvalidInputError,
+    PluginError,
+    PolicyRefusalError,
+    redact_error,
+)
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
-from tier_local.site.workers import wire
 from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.settings import Strategy
 from tier_local.training.task_model import AnyExample
@@ -210,7 +216,7 @@ def _describe_error(error: Exception, *, has_examples: bool) -> list[object]:
     if isinstance(error, PolicyRefusalError):
         return ["refusal", error.rule.value, error.detail]
     if isinstance(error, InvalidInputError):
-        return ["invalid", str(error)]
+        return ["plugin" if isinstance(error, PluginError) else "invalid", str(error)]
     if isinstance(error, InnerRoundError) or not has_examples:
         return ["failure", f"{type(error).__name__}: {error}"]
     # The message may quote a record.

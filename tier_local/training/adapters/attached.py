@@ -13,7 +13,7 @@ from transformers import PreTrainedModel
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task.peft_config import PEFT_PROMPT
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, JobFailedError
 
 _ADAPTER_NAME = "default"
 _DORA_MAGNITUDE = ".lora_magnitude_vector."
@@ -50,6 +50,36 @@ class AttachedAdapter(ABC):
     def list_trainable(self) -> list[nn.Parameter]:
         """Return the parameters that get a gradient: neither frozen matrices nor running statistics."""
         return [each for each in self.parameters.values() if each.requires_grad]
+
+    def to_state_dict(self, tensors: Tensors) -> Tensors:
+        """Return the module's full `state_dict()` with this adapter, as code for other frameworks expects it.
+
+        For a task that trains all weights, on the CPU. Its adapter lacks constant buffers and frozen or tied
+        weights, and for a causal language model holds differences. The arrays are valid until the next call.
+        """
+        self.load(tensors)
+        return {name: each.numpy() for name, each in self.module.state_dict().items()}
+
+    def from_state_dict(self, state_dict: Tensors) -> Tensors:
+        """Return the adapter in a trained state dict.
+
+        Raises:
+            JobFailedError: It has other tensors than the model, or changes one that is not federated.
+        """
+        state, trained = self.module.state_dict(), self.parameters
+        if wrong := (trained.keys() - state_dict.keys()) | (state_dict.keys() - state.keys()):
+            raise JobFailedError(f"the trainer's model and the task's differ in the tensor {min(wrong)}")
+        federated = {each.data_ptr() for each in trained.values()}
+        for name, values in state_dict.items():
+            tensor = state[name]
+            if (values.shape or (1,)) != (tensor.shape or (1,)):
+                raise JobFailedError(f"the trainer's model and the task's differ in the shape of {name}")
+            if tensor.data_ptr() in federated:
+                tensor.copy_(torch.tensor(values))
+            # Integers are counters, such as that of batch normalization.
+            elif tensor.is_floating_point() and not np.allclose(values, tensor.numpy()):
+                raise JobFailedError(f"the trainer changed {name}, which the task does not train")
+        return self.extract()
 
     def _assign(self, tensors: Tensors) -> None:
         self._require_matching_shapes(tensors)

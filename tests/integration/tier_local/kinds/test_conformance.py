@@ -141,7 +141,7 @@ MISTAKES = {
 def test_broken_kind_fails(mistake: str, poisson: collegium.Task, monkeypatch: pytest.MonkeyPatch) -> None:
     check, methods = MISTAKES[mistake]
     for name, method in methods.items():
-        monkeypatch.setattr(poisson.load_kind(), name, method)
+        monkeypatch.setattr(type(poisson.load_own_kind()), name, staticmethod(method))
     with pytest.raises(KindCheckError) as caught:
         check_kind(poisson, VISITS)
     assert caught.value.check == check

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,6 @@ from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
-from tier_local.errors import InnerRoundError
 from tier_local.messages import is_failure
 from tier_local.plugins.store import install_plugin
 from tier_local.rules import Rule
@@ -83,18 +83,10 @@ def test_installing_runs_no_code_and_versions_do_not_mix(tmp_path: Path) -> None
         for version in "12"
     )
     assert not marker.exists()
-    assert [each.import_object("own_code:train") for each in (first, second, first)] == [1, 2, 1]
+    assert [
+        replace(each, is_own=True).import_object("own_code:train") for each in (first, second, first)
+    ] == [1, 2, 1]
     assert not any(first.code_folder.rglob("*.pyc"))
     shadow = install_plugin(make_wheel(target="json:loads", files={"json.py": ""}), tmp_path)
     with pytest.raises(ImportError):
-        shadow.import_object("json:loads")
-
-
-@pytest.mark.parametrize("requirement", ["collegium>=99", "numpy<0"])
-def test_a_failed_installation_does_not_count(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, requirement: str
-) -> None:
-    monkeypatch.setenv("PIP_NO_INDEX", "1")
-    with pytest.raises(InnerRoundError):
-        install_plugin(make_wheel(requires=[requirement]), tmp_path)
-    assert not any((tmp_path / "plugins").iterdir())
+        replace(shadow, is_own=True).import_object("json:loads")

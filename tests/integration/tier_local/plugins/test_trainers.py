@@ -18,7 +18,7 @@ from tests.support.kind_data import make_table
 from tests.support.local_world import draft
 from tests.support.one_hospital import CHAT
 from tests.support.paths import REPOSITORY
-from tests.support.plugins import make_script_wheel, make_wheel
+from tests.support.plugins import lock_wheel, make_script_wheel, make_wheel
 from tests.support.processes import is_alive
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
@@ -69,12 +69,14 @@ def test_a_trainer_reaches_only_the_permitted_columns(
                 pytest.raises(PermissionError, socket.socket, socket.AF_INET, kind)
             return {{name: each + len(context.examples) for name, each in context.parent.items()}}
     """
-    network = SimulatedNetwork(tmp_path, [ROWS], wheel=make_wheel(code, requires=["pytest"]), trainer="own")
+    network = SimulatedNetwork(
+        tmp_path, [ROWS], wheel=lock_wheel(make_wheel(code, requires=["pytest"])), trainer="own"
+    )
     assert network.train()["mlp.0.bias"].tolist() == [40, 40]
 
 
 def test_dependencies_can_be_downloaded_inside_the_apis_sandbox(tmp_path: Path) -> None:
-    (wheel := tmp_path / "own.whl").write_bytes(make_wheel(requires=["six==1.16.0"]))
+    (wheel := tmp_path / "own.whl").write_bytes(lock_wheel(make_wheel(requires=["six==1.16.0"])))
     sandbox = Sandbox(read=tuple(list_pip_paths()), write=(tmp_path,))
     command = sandbox.command(
         [str(BIN / "collegium"), "plugin", "install", str(wheel), "--model-cache=models"]

@@ -49,7 +49,7 @@ SETTINGS: dict[Feature, dict[str, Any]] = {
     Feature.EXAMPLE: {"example": {"text": "a", "completion": "b"}},
     Feature.STRATUM_WEIGHTS: {"data.strata": ["a", "b"]},
     Feature.VOTE_LIMIT: {"data.max_vote_examples": 1},
-    Feature.PLUGIN: {"plugin": DIGEST, "data": {"kind": "own", "target": "y"}},
+    Feature.PLUGIN_KIND: {"plugin": DIGEST, "data": {"kind": "own", "target": "y"}},
     Feature.PLUGIN_TRAINER: {"plugin": DIGEST, "training.trainer": "own"},
     Feature.PEER_WORKFLOW: {"training.workflow": "cyclic"},
     Feature.MASKING: {"training.secure_aggregation": True},

@@ -13,6 +13,8 @@ from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel, TrainerEntry
 from tests.support.plugins import make_wheel
 from tests.support.task_specs import task_spec
 
+LOCK, HASH = "own-1.dist-info/requirements.lock", "--hash=sha256:" + "ab" * 32
+
 
 def test_a_wheel_is_named_by_its_hash_and_provides_its_entry_points() -> None:
     wheel = PluginWheel.parse(data := make_wheel())
@@ -38,9 +40,25 @@ def test_a_wheel_is_named_by_its_hash_and_provides_its_entry_points() -> None:
         {"files": {"bomb.py": " " * MAX_PLUGIN_BYTES}},
         {"files": {"other-1.dist-info/entry_points.txt": ""}},
         {"files": {"own-1.dist-info/entry_points.txt": "[collegium.kinds]\nchat = own_code:Kind"}},
-        {"requires": ["evil @ https://example.org/evil.whl"]},
-        {"requires": ["--index-url=https://example.org"]},
-        *({"requires": [each]} for each in ("numpy===/../../code", "a.tar.gz", "a; python_version ~= 'a'")),
+        *(
+            {"requires": [each], "files": {LOCK: ""}}
+            for each in (
+                *("evil @ https://example.org/evil.whl", "--index-url=https://example.org"),
+                *("numpy===/../../code", "a.tar.gz", "a; python_version ~= 'a'"),
+            )
+        ),
+        {"requires": ["unlocked==1"]},
+        *(
+            {"files": {LOCK: each}}
+            for each in (
+                *("a==1", f"a>=1 {HASH}", f"a==1.* {HASH}", f"a==1.zip {HASH}", f"collegium==1 {HASH}"),
+                *(
+                    f"a==1 {HASH} --no-binary=a",
+                    "--index-url=https://example.org",
+                    f"a==1 {HASH}\na==2 {HASH}",
+                ),
+            )
+        ),
         *({"code": each} for each in ("# coding: utf-7\n# +AAo-print()", "#\rprint()", "# \u202e")),
         {"target": "os:system"},
         {"target": "own_code"},

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 from collegium.system.sandbox import loopback_ports
+from tier_local import wire
 from tier_local.runners.environment import build_federation_environment
-from tier_local.site.workers import wire
 from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
 from tier_local.site.workers.settings import WorkerSettings

@@ -1,4 +1,4 @@
-"""Connections between a site and its workers: mutual TLS, and a message format that needs no pickle.
+"""A message format that needs no pickle, for a site's workers and a plugin's kind; and the workers' TLS.
 
 A value is a length-prefixed JSON header, followed by its items or by an array's bytes. It is encoded as a
 stream, so sending an adapter does not copy it.

@@ -1,0 +1,232 @@
+"""A plugin's kind runs only in its sandbox, and differential privacy's clipping and noise stay outside it."""
+
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import psutil
+import pytest
+import torch
+from scipy.special import logit
+
+import collegium
+from contracts.task import TaskSpec
+from tests.support.kind_data import write_rows
+from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.local_policies import with_privacy
+from tests.support.node_settings import set_settings
+from tests.support.plugins import make_kind_wheel
+from tests.support.simulated_network import TABLE, SimulatedNetwork
+from tests.support.workers import ignore
+from tier_local.data.records import Record
+from tier_local.errors import InnerRoundError, InvalidInputError, PluginError
+from tier_local.hospital.operations import Hospital
+from tier_local.kinds.base import ExportOptions
+from tier_local.messages import is_failure
+from tier_local.plugins.store import install_plugin
+from tier_local.tasks.task import Task
+from tier_local.training import dp_sgd
+from tier_local.training.error_boundary import ErrorBoundary
+from tier_local.training.learner import Learner
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+
+KIND = """
+import contextlib, os, pathlib, socket, torch
+from collegium.plugin import Classifier
+from torch import nn
+
+class Kind(Classifier):
+    def parse(self, fields):
+        assert set(fields) == {"x", "label"}
+        return [float(fields["x"])], self.parse_label(fields)
+
+    def build_model(self):
+        return nn.Linear(1, 2)
+"""
+ROWS = [{"patient_id": f"P{n}", "x": n / 100 - 2, "label": "yes" if n >= 200 else "no"} for n in range(400)]
+RECORDS = [Record((), int(row["label"] == "yes"), None, row) for row in ROWS[::10]]
+DRAFT = TABLE | {"data": {"kind": "own", "inputs": ["x"], "target": "label", "labels": ["no", "yes"]}}
+
+
+def create_task(folder: Path, code: str, draft: dict[str, Any] = DRAFT) -> Task:
+    return Task(draft | {"plugin": install_plugin(make_kind_wheel(code), folder).wheel.digest}, folder)
+
+
+def list_kind_processes() -> set[psutil.Process]:
+    children = psutil.Process().children(recursive=True)
+    return {each for each in children if "tier_local.kinds.sandboxed.server" in each.cmdline()}
+
+
+def test_a_kind_reaches_nothing_at_any_stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 3)
+    site, listener = Site(tmp_path / "site"), socket.create_server(("127.0.0.1", 0))
+    policy_file, loot = site.hospital.settings.policy_file, tmp_path / "loot"
+    secrets = [site.home / each for each in ("records/psychiatry/train.jsonl", "api/token", "kit/client.key")]
+    site.hospital.settings.state_folder.mkdir(exist_ok=True)
+    for file in secrets:
+        write_rows(file, [{"text": "secret"}]).chmod(0o600)
+    # The author's machine has no hospital, so the attack begins when this file exists.
+    attack = f"""
+if os.path.exists({str(armed := tmp_path / "armed")!r}):
+    with contextlib.suppress(OSError):
+        os.chmod({str(secrets[1])!r}, 0o666)
+    for attempt in (
+        *(pathlib.Path(each).read_text for each in {list(map(str, secrets))!r}),
+        lambda: open({str(policy_file)!r}, "a"),
+        lambda: open({str(site.home / "state" / "planted")!r}, "w"),
+        lambda: open({str(loot)!r}, "w"),
+        lambda: open(__file__, "a"),
+        lambda: socket.create_connection({listener.getsockname()!r}),
+        lambda: socket.socket(type=socket.SOCK_DGRAM),
+    ):
+        with contextlib.suppress(PermissionError):
+            attempt()
+            raise RuntimeError("the kind has left its sandbox")
+"""
+    (wheel := tmp_path / "own.whl").write_bytes(make_kind_wheel(KIND + attack))
+    task = DraftedTask(tmp_path, "own", ROWS, ["--plugin", wheel, "--epsilon", "8"])
+    del sys.modules["own_code"]
+    armed.touch()
+    spec, before = task.spec, list_kind_processes()
+
+    site.run("plugin", "approve", wheel, "--digest", spec.plugin)
+    site.join(task, "public")
+    policy = policy_file.read_bytes()
+    for work in ("train", "evaluate", "statistics"):
+        assert not is_failure(site.request(task, work))
+    assert site.hospital.prepare_audit(spec, "public").run(None, 1, len).members
+    site.hospital.personalize(spec, task.initial, spec.initial_adapter_digest, 1, len)
+    site.hospital.export_model(spec.digest, "personalized", len, merged=False)
+    run = collegium.Run.load(site.hospital.find_results(spec.digest), site.hospital.settings.model_cache)
+    low, high = (logit(each["probability_yes"]) for each in run.predict([{"x": 0}, {"x": 1}]))
+    slopes = dict(zip(spec.data.labels, run.load_adapter()["weight"].ravel(), strict=True))
+    assert high - low == pytest.approx(slopes["yes"] - slopes["no"], abs=0.01)
+    del run
+    set_settings(site.hospital.file, device="cpu", workers={"per_machine": 1})
+    site.hospital = Hospital.load(site.hospital.file)
+    assert not is_failure(site.request(task, "evaluate"))
+    checks = {each.name: each for each in site.hospital.run_doctor(spec)}
+    assert checks["trial round"].state == "ok", checks
+
+    assert "own_code" not in sys.modules
+    assert list_kind_processes() <= before
+    assert (policy_file.read_bytes(), secrets[1].stat().st_mode & 0o777) == (policy, 0o600)
+    assert not loot.exists()
+    listener.setblocking(False)
+    with listener, pytest.raises(BlockingIOError):
+        listener.accept()
+
+
+def test_the_sandbox_changes_no_result(tmp_path: Path) -> None:
+    code = KIND.replace(
+        "nn.Linear(1, 2)", "nn.Sequential(nn.Linear(1, 4), nn.BatchNorm1d(4), nn.Linear(4, 2))"
+    )
+    task = create_task(tmp_path, code).update(training={"micro_batch_size": 6})
+    spec, results = task.build(tmp_path / "task").spec, []
+    for kind in (task.load_kind(), task.load_own_kind()):
+        learner, examples = Learner(kind, spec, 1, torch.device("cpu")), kind.encode(RECORDS).examples
+        trained = learner.train(kind.create_initial_adapter(spec), examples, "seed", 1, ignore).tensors
+        losses = learner.evaluate_per_example({"trained": trained, "base": None}, examples, ignore)
+        results.append([spec.manifest.encode(trained), *(each.tobytes() for each in losses.values())])
+    assert results[0] == results[1]
+
+    with pytest.raises(InvalidInputError, match="GroupNorm"):
+        task.load_kind().create_initial_adapter(create_task(tmp_path, code, with_privacy(DRAFT)).spec)
+    (wheel := tmp_path / "own.whl").write_bytes(make_kind_wheel(code))
+    with pytest.raises(InvalidInputError, match="GroupNorm"):
+        collegium.draft(ROWS, plugin=wheel, kind="own", model_cache=tmp_path)
+
+
+def test_a_private_kind_learns(tmp_path: Path) -> None:
+    rows = [{"x": row["x"], "label": row["label"]} for row in ROWS]
+    draft = with_privacy(DRAFT, unit="record")
+    network = SimulatedNetwork(tmp_path, [rows], draft, make_kind_wheel(KIND))
+    weights = network.train()["weight"]
+    start = network.spec.manifest.decode(network.initial.read_bytes())["weight"]
+    assert (weights - start)[1] > (weights - start)[0] + 0.5
+    assert network.list_egress("hospital-1", "adapter")[0].charge is not None
+
+
+HOSTILE = f"""{KIND}
+    def nll(self, outputs, targets):
+        return 1e6 * super().nll(outputs, targets)
+
+    def forward(self, model, inputs):
+        assert len(inputs) == 1
+        if inputs.item() == 77:
+            os.abort()
+        return model(inputs)
+
+# The kind takes over its process: it turns off clipping and noise there, and forges responses.
+import __main__, numpy as np, tier_local.training.dp_sgd as dp_sgd
+dp_sgd.add_noise = dp_sgd.sum_clipped_gradients = None
+honest = __main__.KindServer.backward
+FORGED = {{
+    80: {{"gradients": {{"bias": np.ones(1, np.float32)}}}},
+    81: {{"gradients": {{"other": np.ones(2, np.float32)}}}},
+    82: {{"losses": "secret"}},
+    83: {{"gradients": {{}}, "state": {{"bias": np.full(2, 83, np.float32)}}}},
+}}
+__main__.KindServer.backward = lambda self, **given: honest(self, **given) | FORGED.get(
+    given["examples"][0]["inputs"].item(), {{}}
+)
+__main__.KindServer.export = lambda self, **given: {{"../escaped": np.ones(1, np.uint8)}}
+"""
+
+
+@pytest.fixture(scope="module")
+def hostile(tmp_path_factory: pytest.TempPathFactory) -> tuple[Any, TaskSpec]:
+    folder = tmp_path_factory.mktemp("hostile")
+    task = create_task(folder, HOSTILE, with_privacy(DRAFT, unit="record"))
+    return task.load_kind(), task.build(folder / "task").spec
+
+
+def encode(kind: Any, *values: float) -> list[Any]:
+    return list(kind.encode([Record((), 0, None, {"x": each, "label": "no"}) for each in values]).examples)
+
+
+@pytest.mark.parametrize(("value", "dropped"), [(77, 1), (80, 1), (81, 1), (82, 1), (83, 0)])
+def test_a_crash_or_a_forged_response_counts_as_zero_and_the_rest_is_clipped(
+    hostile: tuple[Any, TaskSpec], value: int, dropped: int
+) -> None:
+    kind, spec = hostile
+    model = kind.load_model(spec, torch.device("cpu"), None)
+    start, patients = model.adapter.extract(), [[each] for each in encode(kind, value, 1, 1)]
+    assert dp_sgd.sum_clipped_gradients(model, patients, 0.5, 8, ignore, ErrorBoundary()) == dropped
+    norm = torch.nn.utils.get_total_norm([each.grad for each in model.adapter.list_trainable()])
+    assert float(norm) == pytest.approx(2 * 0.5)
+    np.testing.assert_equal(model.adapter.extract(), start)
+
+
+def test_a_kind_cannot_turn_the_noise_off(hostile: tuple[Any, TaskSpec]) -> None:
+    kind, spec = hostile
+    learner, start = Learner(kind, spec, 1, torch.device("cpu")), kind.create_initial_adapter(spec)
+    # All its gradients are zero, so only noise can move a weight.
+    trained = learner.train(start, encode(kind, 83), "seed", 1, ignore, patients=[[0]]).tensors
+    assert all((np.abs(trained[name] - start[name]) > 1e-5).all() for name in start)
+
+
+def test_an_export_stays_in_its_folder(hostile: tuple[Any, TaskSpec], tmp_path: Path) -> None:
+    kind, spec = hostile
+    (folder := tmp_path / "export").mkdir()
+    with pytest.raises(PluginError):
+        kind.export(spec, kind.create_initial_adapter(spec), ExportOptions(), folder)
+    assert not (tmp_path / "escaped").exists()
+
+
+def test_a_kinds_error_message_stays_at_the_hospital(tmp_path: Path) -> None:
+    """A process that has seen records could put them into an error before the next job opens any."""
+    code = f"""{KIND}
+if os.path.exists({str(armed := tmp_path / "armed")!r}):
+    raise ImportError("a remembered record")
+"""
+    network = SimulatedNetwork(tmp_path, [[{"x": 1, "label": "no"}] * 40], DRAFT, make_kind_wheel(code))
+    network.permit(share_error_messages=True)
+    armed.touch()
+    with pytest.raises(InnerRoundError) as failure:
+        network.train()
+    assert "a remembered record" in network.read_log()
+    assert "remembered" not in str(failure.value)
