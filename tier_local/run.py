@@ -29,7 +29,8 @@ from contracts.adapter.manifest import Buffer, Tensors
 from contracts.digests import sha256_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
-from tier_local.data.layout import Header
+from tier_local.data.cells import has_value, parse_text
+from tier_local.data.layout import Header, Layout, get_nested
 from tier_local.data.records import InvalidRecordError, Message, sample_evenly
 from tier_local.data.row_files import RowFile
 from tier_local.data.tables import DataSource, open_tables
@@ -338,14 +339,16 @@ class Run:
         examples = []
         for file in open_tables(data):
             layout = self._kind.detect_input_layout(file, self._select_input_columns(file, columns or {}))
+            patients = _read_patient_cells(file, layout)
             for row in layout.read(file):
                 try:
-                    example, patient = self._kind.parse_input(layout, row.require_fields())
+                    examples.append(self._kind.parse_input(layout, row.require_fields()))
                 except (InvalidRecordError, InvalidInputError) as reason:
                     results.append({"error": f"{file.unit} {row.number}: {reason}"})
                 else:
-                    examples.append(example)
-                    results.append({} if patient is None else {"patient": patient})
+                    results.append(
+                        {"patient": parse_text("patient", patients[row.number])} if patients else {}
+                    )
         if not examples:
             raise InvalidInputError(f"no record is usable; {results[0]['error']}")
         if unusable := len(results) - len(examples):
@@ -496,3 +499,13 @@ class Chat:
         (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
         self._messages = [*messages, Message(role="assistant", content=completion)]
         return completion
+
+
+def _read_patient_cells(file: RowFile, layout: Layout) -> dict[int, Any]:
+    """Return the patient column by row number, not normalized, so that results can be joined to the file."""
+    return {
+        row.number: cell
+        for column in reversed(layout.columns.get("patient", ()))
+        for row in file.rows()
+        if isinstance(row.fields, Mapping) and has_value(cell := get_nested(row.fields, column))
+    }

@@ -287,8 +287,8 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
         """Like `detect_layout`, for new rows, which need no target."""
 
     @abstractmethod
-    def parse_input(self, layout: Any, fields: Mapping[str, Any]) -> tuple[ExampleT, str | None]:
-        """Return a new row as `predict` takes it, and its patient. Raises `InvalidRecordError`."""
+    def parse_input(self, layout: Any, fields: Mapping[str, Any]) -> ExampleT:
+        """Return a new row as `predict` takes it. Raises `InvalidRecordError`."""
 
     @abstractmethod
     def predict(

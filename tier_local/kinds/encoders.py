@@ -257,13 +257,13 @@ class TokenClassification(_FineTuned[TagOptions]):
         indices = outputs[np.flatnonzero(example.target != IGNORE_INDEX)].argmax(dim=1)
         return {"prediction": [self.options.tags[index] for index in indices]}
 
-    def parse_input(self, layout: FieldLayout, fields: Fields) -> tuple[ArrayExample, str | None]:
+    def parse_input(self, layout: FieldLayout, fields: Fields) -> ArrayExample:
         """Refuse a row whose tags would not line up with its words."""
-        example, patient = super().parse_input(layout, fields)
+        example = super().parse_input(layout, fields)
         (column,) = self.data.inputs
         if (example.target != IGNORE_INDEX).sum() != len(_parse_words(fields, column)):
             raise InvalidRecordError(column, "a word is empty, or lies beyond max_tokens")
-        return example, patient
+        return example
 
     def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float:
         """Return the loss of predicting the tags' frequencies."""

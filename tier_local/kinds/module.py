@@ -376,10 +376,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Find the task's input columns, and the patient's."""
         return FieldLayout.detect(file, self.data, columns, with_target=False)
 
-    def parse_input(self, layout: FieldLayout, fields: Fields) -> tuple[ArrayExample, str | None]:
+    def parse_input(self, layout: FieldLayout, fields: Fields) -> ArrayExample:
         """Convert a new row as in training, with the target from `fill_target`."""
-        line, patient = self.parse_row(layout, self.fill_target(fields))
-        return self.encode_record(parse_record(line))[0], patient
+        line, _ = self.parse_row(layout, self.fill_target(fields))
+        return self.encode_record(parse_record(line))[0]
 
     def predict(
         self,

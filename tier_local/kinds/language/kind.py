@@ -210,9 +210,7 @@ class CausalLm(TaskKind[Example]):
         wrong, right = ("prompt", "note") if isinstance(self.data, TextData) else ("note", "prompt")
         return ConversationLayout({right if role == wrong else role: layout[role] for role in layout}, unused)
 
-    def parse_input(
-        self, layout: ConversationLayout, fields: Mapping[str, Any]
-    ) -> tuple[Example, str | None]:
+    def parse_input(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> Example:
         """Tokenize a row up to its last prompt, as in training."""
         anything = get_strata(self.data)[0]
         row = replace(
@@ -226,7 +224,7 @@ class CausalLm(TaskKind[Example]):
             example = prompt if prompt.length < self.data.max_tokens else None
         if example is None:
             raise InvalidRecordError("the record", f"longer than max_tokens ({self.data.max_tokens})")
-        return example, row.patient
+        return example
 
     def predict(
         self,
