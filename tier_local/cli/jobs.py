@@ -38,8 +38,8 @@ ExitWithParentOption = Annotated[
 ]
 
 
-class _Stopped(BaseException):
-    """A stop signal arrived. Not an `Exception`, so that no handler mistakes it for a job failure."""
+class _Stopped(SystemExit):
+    """A stop signal arrived. A `SystemExit`, so that nothing mistakes it for a failed job or record."""
 
     def __init__(self, signal_number: int) -> None:
         super().__init__()
