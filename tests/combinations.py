@@ -159,7 +159,7 @@ def _list_egress(state_folder: Path) -> Iterator[str]:
                 for each in row.entry.payloads
             )
         else:
-            # The policy's digest covers the temporary folder's name.
+            # The policy's digest changes with its schema, which is no result of a round.
             yield row.entry.model_dump_json(exclude={"time_unix_s", "policy_digest"})
 
 
