@@ -31,6 +31,11 @@ def sample_patients(patients: Patients, rate: float, max_records: int) -> list[l
     return [sorted(secrets.SystemRandom().sample(each, min(len(each), max_records))) for each in drawn]
 
 
+def sample_index(size: int) -> int:
+    """Draw an integer uniformly from 0 to `size` - 1."""
+    return secrets.SystemRandom().randrange(size)
+
+
 def _sample_uniform(count: int) -> NDArray[np.float64]:
     """Draw from (0, 1], whose logarithm is finite."""
     integers = np.frombuffer(os.urandom(8 * count), dtype=np.uint64) >> np.uint64(64 - _MANTISSA_BITS)

@@ -8,7 +8,6 @@ Shapes: B patients in a pass, S labels.
 """
 
 import math
-import secrets
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -21,7 +20,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor, nn
 
-from tier_local.privacy.noise import sample_gaussian
+from tier_local.privacy.noise import sample_gaussian, sample_index
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.task_model import AnyExample, TaskModel
@@ -162,7 +161,7 @@ def _compute_in_random_rows(
     """
     queues: list[list[AnyExample]] = [[] for _ in range(rows)]
     for example in examples:
-        secrets.choice(queues).append(example)
+        queues[sample_index(rows)].append(example)
     passes = []
     for batch in zip_longest(*queues):
         before_pass()
