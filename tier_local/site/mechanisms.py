@@ -305,7 +305,8 @@ class _Private(Mechanism):
                 Rule.PRIVACY_BUDGET,
                 "the egress log was restored or replaced; run `collegium hospital privacy recover`",
             )
-        return TaskAccount(log, policy, self._scope.spec.digest, self._settings)
+        scope = self._scope
+        return TaskAccount(log, policy, scope.spec.digest, self._settings, scope.has_waiver(policy))
 
 
 def _read_for(use: JobKind, read: Callable[[Part], Dataset]) -> Selection:

@@ -105,6 +105,14 @@ class Scope:
                     raise each
         return policy
 
+    def has_waiver(self, policy: Policy) -> bool:
+        """Return whether differential privacy is waived for the records that the task's data set has now."""
+        if self.site.dataset is None or not (dataset := policy.get_dataset(self.site.dataset)).privacy_waived:
+            return False
+        # Files can also be replaced without registering them, as in an external data folder.
+        digest = dataset.records_digest
+        return digest is None or digest == hash_record_files(self.site.data_folder)
+
     @contextmanager
     def lock_log(self) -> Iterator[tuple[EgressLog, int]]:
         """Yield the locked egress log, and the time for its next row. Refuses if the clock was set back."""
@@ -170,12 +178,10 @@ class Scope:
                 "have that many, approve it again with more --rounds",
             )
         dataset = policy.get_dataset(site.dataset)
-        # Files can also be replaced without registering them, as in an external data folder.
         if (
             dataset.privacy_waived
-            and dataset.records_digest is not None
             and find_privacy_gap(policy.privacy, dataset, self.spec)
-            and dataset.records_digest != hash_record_files(site.data_folder)
+            and not self.has_waiver(policy)
         ):
             yield PolicyRefusalError(
                 Rule.PRIVACY,

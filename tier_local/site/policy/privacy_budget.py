@@ -86,6 +86,8 @@ class TaskAccount:
     policy: Policy
     task_digest: str
     settings: DifferentialPrivacy
+    has_waiver: bool = False
+    """Whether a waiver covers the task's records, so that the hospital's total does not limit it."""
 
     @property
     def released(self) -> Usage:
@@ -175,7 +177,7 @@ class TaskAccount:
         return usage._replace(**{use: total})
 
     def _check_total(self, usage: Usage) -> None:
-        if self.policy.has_waiver(self.task_digest):
+        if self.has_waiver:
             return
         limits = self.policy.privacy
         if (epsilon := self._compute_total(usage).epsilon) > limits.max_total_epsilon:

@@ -227,11 +227,6 @@ class Policy(_PolicyModel):
         """Return what the hospital has declared about a data set."""
         return self.datasets.get(name, Dataset())
 
-    def has_waiver(self, task_digest: str) -> bool:
-        """Return whether differential privacy is waived for the data set that a task was granted."""
-        grant = self.grants.get(task_digest)
-        return grant is not None and self.get_dataset(grant.dataset).privacy_waived
-
 
 def find_refusals(
     policy: Policy,

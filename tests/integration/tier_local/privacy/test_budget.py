@@ -184,6 +184,16 @@ def test_tasks_share_one_budget_whatever_their_data_sets(site: Site, task: Draft
     assert site.hospital.read_privacy_budget().total.epsilon > before
 
 
+def test_a_waiver_lifts_the_total_only_for_its_own_records(site: Site, task: DraftedTask) -> None:
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 1}}, None)
+    protection = site.hospital.get_protection("default")
+    protection.waive(protection.describe_waiver().disclosure_digest)
+    assert work_anew(site, task) is None
+    file = protection.folder / "train.jsonl"
+    file.write_text("".join(file.read_text().splitlines(keepends=True)[1:]))
+    assert work_anew(site, task) is Rule.PRIVACY_BUDGET
+
+
 @pytest.mark.parametrize(
     "privacy",
     [

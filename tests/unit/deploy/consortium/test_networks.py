@@ -65,7 +65,7 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
     for site in network.sites:
         assert site.policy_file is not None
         policy = read_policy(site.policy_file)
-        assert (policy.site, policy.has_waiver(SPEC.digest)) == (site.name, True)
+        assert (policy.site, policy.get_dataset("default").privacy_waived) == (site.name, True)
         for use in JOB_KIND_LABELS:
             assert list(find_refusals(policy, SPEC, use, 0)) == []
             assert [each.rule for each in find_refusals(policy, make_spec(), use, 0)] == [Rule.TASKS]
