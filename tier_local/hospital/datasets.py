@@ -13,7 +13,7 @@ from pydantic import BaseModel
 
 from collegium.machine.errors import ConflictError
 from collegium.system.files import locked_folder
-from contracts.digests import sha256_digest
+from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
 from tier_local.data.records import hash_record_files
 from tier_local.site.checkpoints import delete_checkpoints
@@ -83,7 +83,7 @@ class DatasetProtection:
             if disclosure_digest != self._describe_waiver(policy, records_digest).disclosure_digest:
                 message = f"that is not the current disclosure for {self.name}; read it again"
                 raise ConflictError(message, "wrong_disclosure")
-            changes = {"privacy_waived": True, "records_digest": records_digest}
+            changes = {"privacy_waived": True, "records_digest": records_digest or ZERO_DIGEST}
             self._save(policy, policy.get_dataset(self.name).model_copy(update=changes))
 
     def revoke_waiver(self) -> None:
@@ -121,7 +121,8 @@ class DatasetProtection:
             old = policy.get_dataset(self.name)
             new = Dataset(one_row_per_person=one_row_per_person, records_digest=records_digest)
             # The policy also knows the records that a restored site no longer has.
-            old_digest = old.records_digest or hash_record_files(self.folder)
+            known_digest = None if old.records_digest == ZERO_DIGEST else old.records_digest
+            old_digest = known_digest or hash_record_files(self.folder)
             is_same = old_digest == records_digest
             is_awaited = old_digest is None and find_privacy_gap(policy.privacy, new, spec) is not None
             new = new.model_copy(update={"privacy_waived": old.privacy_waived and (is_same or is_awaited)})

@@ -21,6 +21,7 @@ from tier_local.site.policy.defaults import convert_old_policy
 from tier_local.site.policy.privacy_budget import RESTORED_FILE, update_marks
 from tier_local.site.policy.schema import KILL_SWITCH_FILE, load_fields, read_policy
 from tier_local.site.settings import SITE_LOG_FILE
+from tier_local.site.weights import RECOMPUTED_FOLDER
 
 RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "
@@ -57,6 +58,8 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
         backup.add_entries(settings.kit, *CONFIG_FOLDERS)
         backup.add_entries(home, settings.signed_file(file).name)
         backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
+        # Another CPU may round the initial adapter differently, and a running task no longer sends its file.
+        backup.add_entries(state, RECOMPUTED_FOLDER)
         with egress.lock_egress_log(state) as log:
             backup.add_entries(state, egress.LOG_FILE, egress.HEAD_FILE)
             # Private tasks must not spend again what was spent after this row.

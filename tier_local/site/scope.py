@@ -111,7 +111,7 @@ class Scope:
             return False
         # Files can also be replaced without registering them, as in an external data folder.
         digest = dataset.records_digest
-        return digest is None or digest == hash_record_files(self.site.data_folder)
+        return digest is None or digest == (hash_record_files(self.site.data_folder) or ZERO_DIGEST)
 
     @contextmanager
     def lock_log(self) -> Iterator[tuple[EgressLog, int]]:

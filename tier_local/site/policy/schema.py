@@ -96,7 +96,7 @@ class Dataset(_PolicyModel):
     privacy_waived: bool = False
     """Whether approved tasks may use it without differential privacy."""
     records_digest: Digest | None = None
-    """Of its files, when they were last registered or waived. A waiver covers no others."""
+    """Of its files, when they were last registered or waived; zero without any. A waiver covers no others."""
 
 
 class WorkLimits(_PolicyModel):

@@ -1,6 +1,7 @@
 """Records reach only the tasks, and lose only the protection, that the hospital chose for them."""
 
 import copy
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -89,6 +90,16 @@ def test_a_waiver_covers_the_same_export_again_but_no_other(site: Site, pilot: D
     assert refusal(site, pilot) is None
     register(site, PATIENT_ROWS, "--dataset", "stays", "--revoke-others")
     assert refusal(site, pilot) is Rule.PRIVACY
+
+
+def test_a_waiver_in_advance_does_not_cover_files_that_were_copied_in(site: Site, pilot: DraftedTask) -> None:
+    site.join(pilot, "stays", PILOT_ROWS)
+    site.run("waive", "copy", "--yes")
+    site.approve(pilot.spec, "copy")
+    shutil.copytree(site.home / "records/stays", site.home / "records/copy", dirs_exist_ok=True)
+    assert refusal(site, pilot) is Rule.PRIVACY
+    site.run("waive", "copy", "--yes")
+    assert refusal(site, pilot) is None
 
 
 def test_a_deleted_data_set_leaves_nothing_to_its_successor(site: Site, pilot: DraftedTask) -> None:
