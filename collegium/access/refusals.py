@@ -25,7 +25,7 @@ from contracts.audit.log import AuditEntry
 logger = logging.getLogger(__name__)
 
 WINDOW_S = 3600
-"""How long repeats are counted before a summary row is written."""
+"""The time for which repeats are counted before a summary row is written."""
 
 MAX_DISTINCT_REFUSALS = 100
 """Distinct kinds per account and window. Beyond this, only operation and reason are distinguished."""

@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import select
 
-from collegium.access.credentials import remove_expired
 from collegium.cli.output import bad_input
 from collegium.database.engine import open_engine
 from collegium.system.privileges import Account, acting_as
@@ -29,7 +28,7 @@ from orchestrator.cli.server import audit_local_operation, require_schema
 from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
-from orchestrator.identity.revocation import revoke
+from orchestrator.identity.revocation import LINEAGE
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
@@ -179,10 +178,10 @@ def ensure_tokens(settings: Settings) -> Progress:
                 with audit_as(build_local_context("first_token")):
                     with database.write() as unit:
                         # Replacing an expired token is no revocation: what was created with it stays.
-                        remove_expired(unit, TokenRecord, clock.now_unix_s())
+                        TokenRecord.remove_expired(unit, clock.now_unix_s())
                         query = select(TokenRecord).filter_by(name=f"first {role}", issued_by="the hub")
                         for lost in unit.scalars(query).all():
-                            revoke(unit, lost)
+                            LINEAGE.revoke(unit, lost)
                     install_file(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE_MODE)
                 yield f"the {role}'s token: {file}"
         is_new = not coordinator.exists()

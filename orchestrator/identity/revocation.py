@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from sqlalchemy import Table, delete, select
 
 from collegium.access.credentials import TOKEN_KIND, TOKENS_TABLE, Lineage
-from collegium.web.errors import NotAllowedError, UnauthenticatedError
+from collegium.web.errors import NotAllowedError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
 from orchestrator.database import UnitOfWork
@@ -31,7 +31,7 @@ def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_uni
             admin may issue a network's token before the council has signed.
         now_unix_s: The current time.
     """
-    if now_unix_s >= record.expires_unix_s or (node is not None and not node.admitted):
+    if record.is_expired(now_unix_s) or (node is not None and not node.admitted):
         return False
     signer = record.signer if isinstance(record, TokenRecord) else None
     return signer is None or (node is not None and node.signer == signer)
@@ -116,16 +116,13 @@ def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> lis
         sources.append(unit.get(SessionRecord, caller.session))
     elif caller.token is not None:
         sources.append(unit.get(TokenRecord, caller.token))
-    is_valid = not sources or bool(filter_valid(unit, [caller], now_unix_s))
+    if sources and not filter_valid(unit, [caller], now_unix_s):
+        sources = [None]
     if caller.user is not None:
         sources.append(unit.get(UserRecord, caller.user))
     if caller.passkey is not None:
         sources.append(unit.get(PasskeyRecord, caller.passkey))
-    if not is_valid or None in sources:
-        raise UnauthenticatedError(
-            "your token or session has expired, or was revoked or replaced; sign in again"
-        )
-    return LINEAGE.collect_issuers(unit, filter(None, sources))
+    return LINEAGE.collect_issuers(unit, sources, now_unix_s)
 
 
 def find_signer(unit: UnitOfWork, caller: Principal) -> str | None:
@@ -149,29 +146,10 @@ def load_own_sign_in(unit: UnitOfWork, caller: Principal) -> list[Issuer]:
     return [each for each in own if each is not None]
 
 
-def revoke(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
-    """Delete a credential or a user, and every credential derived from it.
-
-    Args:
-        unit: A writing transaction.
-        record: What is revoked.
-        keep: Derived credentials that survive. What is derived from them does not.
-    """
-    revoke_derived(unit, record, keep=keep)
-    unit.delete(record)
-
-
-def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
-    """Like `revoke`, but keep `record` itself."""
-    LINEAGE.revoke_derived(unit, record, keep)
-    if isinstance(record, UserRecord):
-        unit.expire(record, ["passkeys"])
-
-
 def revoke_node(unit: UnitOfWork, node: str) -> None:
     """Revoke all credentials of a dismissed network, so that admitting it again revives none of them."""
     for user in unit.scalars(select(UserRecord).filter_by(node=node)).all():
-        revoke_derived(unit, user)
+        LINEAGE.revoke_derived(unit, user)
     # An operator creates tokens of its own node only, and a token's sessions are deleted with it.
     for table in _list_node_credential_tables():
         unit.execute(delete(table).filter_by(node=node))

@@ -7,14 +7,13 @@ Sessions have their own table, so a cookie or link never works as an API token.
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from hashlib import sha256
 
 from sqlalchemy import delete, select
 
-from collegium.access.credentials import remove_expired
 from collegium.web.audit_context import set_audit_caller
 from collegium.web.errors import NotFoundError, UnauthenticatedError
 from collegium.web.keyset import Key, Page
+from collegium.web.tokens import hash_secret
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
@@ -126,7 +125,7 @@ class SessionService:
             record = unit.get(SessionRecord, session)
             if record is None or record.kind != "session":
                 raise NotFoundError(f"there is no session {session}")
-            revocation.revoke(unit, record)
+            revocation.LINEAGE.revoke(unit, record)
 
     def close(self, secret: str) -> None:
         """Delete the session with this cookie value. Credentials that were created in it stay valid."""
@@ -187,7 +186,7 @@ def store_session(
         issuers=[*issuers],
         expires_unix_s=min(now_unix_s + SESSION_S, holder.expires_unix_s),
     )
-    remove_expired(unit, SessionRecord, now_unix_s)
+    SessionRecord.remove_expired(unit, now_unix_s)
     unit.add(record)
 
 
@@ -213,4 +212,4 @@ def _holder(record: SessionRecord) -> Principal:
 
 
 def _hash(kind: SessionKind, secret: str) -> str:
-    return sha256(f"{kind}:{secret}".encode()).hexdigest()
+    return hash_secret(f"{kind}:{secret}")

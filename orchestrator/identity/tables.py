@@ -5,7 +5,7 @@ from typing import Literal
 from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column, relationship
 
-from collegium.access.credentials import TOKENS_TABLE, UNIQUE_IDS, Credential, DerivedRecord
+from collegium.access.credentials import UNIQUE_IDS, ApiToken, Credential, DerivedRecord
 from collegium.database.base import Address, Base, Record, RowNumber
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import Principal
@@ -28,11 +28,8 @@ class _Credential(Credential):
         return Principal(self.name, self.role, self.expires_unix_s, self.node, operations, token)
 
 
-class TokenRecord(_Credential):
+class TokenRecord(_Credential, ApiToken):
     """An API token. If it was obtained by node sign-in, it is valid only while `signer` is the node's key."""
-
-    __tablename__ = TOKENS_TABLE
-    __table_args__ = UNIQUE_IDS
 
     created_unix_s: Mapped[int]
     issued_by: Mapped[str] = mapped_column(String(100))

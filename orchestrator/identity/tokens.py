@@ -14,12 +14,11 @@ from typing import Annotated
 from pydantic import ConfigDict, Field, StrictBool
 from sqlalchemy import delete, select
 
-from collegium.access.credentials import remove_expired
 from collegium.system.files import atomic_writer
 from collegium.web.audit_context import audit_as, build_local_context
 from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from collegium.web.keyset import Key, Page
-from collegium.web.tokens import generate_secret, hash_secret, require_within_lifetime
+from collegium.web.tokens import require_within_lifetime
 from contracts.api.base import Name, StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
@@ -123,7 +122,7 @@ class TokenService:
             issuers = self._authorize_change(unit, caller)
             revocation.require_not_dismissed(unit, request.node)
             signer = revocation.find_signer(unit, caller)
-            remove_expired(unit, TokenRecord, self.clock.now_unix_s())
+            TokenRecord.remove_expired(unit, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
             if len(made) >= MAX_TOKENS_PER_NODE:
                 raise ConflictError(f"your node has {len(made)} tokens already; revoke one first")
@@ -166,7 +165,7 @@ class TokenService:
             NotAllowedError: It exceeds the caller's permissions or lifetime, or came from node sign-in.
             UnauthenticatedError: The caller's own token has just been revoked or rotated.
         """
-        secret, now_unix_s = generate_secret(), self.clock.now_unix_s()
+        now_unix_s = self.clock.now_unix_s()
         permissions.require_recent_sign_in(caller, self.clock.now_unix_s())
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
@@ -179,7 +178,7 @@ class TokenService:
                 _require_no_longer(caller, now_unix_s + lifetime_s)
                 record.signer = revocation.find_signer(unit, caller)
             record.issuers = sorted({*record.issuers, *issuers} - {revocation.LINEAGE.format_label(record)})
-            record.secret_hash = hash_secret(secret)
+            secret = record.replace_secret()
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))
         return TokenSecretResponse.from_source(_response(record), secret=secret)
@@ -195,27 +194,23 @@ class TokenService:
         with self.database.write() as unit:
             self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
-            revocation.revoke(unit, record, keep=revocation.load_own_sign_in(unit, caller))
+            revocation.LINEAGE.revoke(unit, record, keep=revocation.load_own_sign_in(unit, caller))
 
     def authenticate(self, token: str) -> Principal | None:
-        """Return the holder of a token, or None if it is unknown or no longer valid.
+        """Return the holder of a token, or None if it is unknown or no longer valid."""
+        return self._lookups.submit(token)
 
-        The lookup is by the hash of 256 random bits, so its timing does not help an attacker.
-        """
-        return self._lookups.submit(hash_secret(token))
-
-    def _authenticate_all(self, token_hashes: Sequence[str]) -> Sequence[Principal | None]:
+    def _authenticate_all(self, secrets: Sequence[str]) -> Sequence[Principal | None]:
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
-            query = select(TokenRecord).where(TokenRecord.secret_hash.in_(set(token_hashes)))
-            found = unit.scalars(query).all()
-            nodes = revocation.load_nodes(unit, found)
+            found = TokenRecord.authenticate(unit, secrets, now_unix_s)
+            nodes = revocation.load_nodes(unit, found.values())
         holders = {
-            each.secret_hash: replace(each.holder(each.id), token_hash=each.secret_hash)
-            for each in found
+            secret: replace(each.holder(each.id), token_hash=each.secret_hash)
+            for secret, each in found.items()
             if revocation.is_live(each, nodes.get(each.node), now_unix_s)
         }
-        return [holders.get(token_hash) for token_hash in token_hashes]
+        return [holders.get(secret) for secret in secrets]
 
     def filter_valid(self, principals: Collection[Principal]) -> set[Principal]:
         """Return the principals whose token or session is still valid."""
@@ -275,8 +270,6 @@ class TokenService:
     ) -> TokenSecretResponse:
         """Store a new token without any permission check, and return it with its secret.
 
-        Only the secret's hash is stored. Expired tokens are deleted.
-
         Args:
             unit: Write transaction.
             request: The token's name, role, scope and lifetime.
@@ -284,9 +277,10 @@ class TokenService:
             signer: The signing key that it is tied to, if any.
             issuers: The credentials that it is derived from.
         """
-        secret, now_unix_s = generate_secret(), self.clock.now_unix_s()
-        new = TokenRecord(
-            secret_hash=hash_secret(secret),
+        now_unix_s = self.clock.now_unix_s()
+        new, secret = TokenRecord.issue(
+            unit,
+            now_unix_s,
             name=request.name,
             role=request.role,
             node=request.node,
@@ -297,9 +291,6 @@ class TokenService:
             signer=signer,
             issuers=[*issuers],
         )
-        remove_expired(unit, TokenRecord, now_unix_s)
-        unit.add(new)
-        unit.flush()
         return TokenSecretResponse.from_source(_response(new), secret=secret)
 
 

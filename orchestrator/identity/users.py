@@ -83,7 +83,7 @@ class UserService:
         """Remove a user, and revoke every credential that they hold or created. Raises NotFoundError."""
         with self.database.write() as unit:
             keep = [] if caller.user == user else revocation.load_own_sign_in(unit, caller)
-            revocation.revoke(unit, _load_user(unit, user), keep=keep)
+            revocation.LINEAGE.revoke(unit, _load_user(unit, user), keep=keep)
 
     def remove_passkey(self, caller: Principal, user: int, passkey: int) -> None:
         """Revoke a passkey, everything derived from it, and the user's sessions other than the caller's.
@@ -111,7 +111,7 @@ class UserService:
                     *(each for each in passkeys if revocation.LINEAGE.format_label(own) in each.issuers),
                 ]
                 own.passkey = None if own.passkey == passkey else own.passkey
-            revocation.revoke(unit, record, keep=keep)
+            revocation.LINEAGE.revoke(unit, record, keep=keep)
             sessions = delete(SessionRecord).filter_by(user=user)
             unit.execute(sessions if own is None else sessions.where(SessionRecord.id != own.id))
 
@@ -165,7 +165,7 @@ class UserService:
         with self.database.write() as unit:
             record = _find_user(unit, "provider", user.subject)
             if record is not None and (record.role, record.node) != (grant.role, grant.node):
-                revocation.revoke_derived(unit, record)
+                revocation.LINEAGE.revoke_derived(unit, record)
             record = record or UserRecord("provider", user.subject, name, grant.role, grant.node)
             record.name, record.role, record.node = name, grant.role, grant.node
             record.seen_unix_s = self.clock.now_unix_s()
@@ -181,7 +181,7 @@ class UserService:
             record = _find_user(unit, "provider", user.subject)
             if record is not None:
                 set_audit_caller(record.name, record.role)
-                revocation.revoke(unit, record)
+                revocation.LINEAGE.revoke(unit, record)
 
     def _require_trust(self, caller: Principal) -> None:
         permissions.require_recent_sign_in(caller, self.clock.now_unix_s())

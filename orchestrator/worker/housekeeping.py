@@ -5,7 +5,6 @@ The audit log, the projection and the outbox are kept forever.
 
 from sqlalchemy import delete, func, select
 
-from collegium.access.credentials import remove_expired
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import Clock
@@ -38,6 +37,6 @@ def delete_expired_rows(database: Database, clock: Clock) -> None:
         unit.execute(delete(ActionRecord).where(ActionRecord.expiry_unix_s < oldest_unix_s))
         ended_long_ago = InviteRecord.expires_unix_s < now_unix_s - INVITE_RETENTION_S
         unit.execute(delete(InviteRecord).where(ended_long_ago, InviteRecord.enrolment.is_(None)))
-        remove_expired(unit, TokenRecord, now_unix_s)
-        remove_expired(unit, SessionRecord, now_unix_s)
+        TokenRecord.remove_expired(unit, now_unix_s)
+        SessionRecord.remove_expired(unit, now_unix_s)
         unit.execute(delete(UsageRow).where(UsageRow.day < now_unix_s // DAY_S))

@@ -1,4 +1,4 @@
-"""Reads and edits a node's settings file."""
+"""Reads and edits a node's or a hospital's settings file."""
 
 import tomllib
 from pathlib import Path
@@ -19,3 +19,9 @@ def set_settings(file: Path, **values: Any) -> Path:
     merged = {name: value for name, value in (settings_in(file) | values).items() if value is not None}
     atomic_write(file, tomli_w.dumps(merged).encode())
     return file
+
+
+def write_hospital_settings(home: Path, **values: Any) -> Path:
+    """Write the `hospital.toml` of a site named north, with these values in place of the defaults."""
+    defaults = {"name": "north", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "records"}
+    return set_settings(home / "hospital.toml", **defaults | values)

@@ -43,7 +43,7 @@ FILE_RESPONSE: dict[str, Any] = {"response_class": Response, "responses": {200: 
 _MAX_CONNECTIONS_PER_TOKEN = 64
 MAX_REQUESTS_PER_MINUTE = 6000
 _AUDIT_WAIT_S = 1.0
-"""How long a refusal or an emergency stop waits for its audit row, before it responds anyway."""
+"""The time that a refusal or an emergency stop waits for its audit row, before it responds anyway."""
 _BEARER = HTTPBearer(auto_error=False, description="A token of this machine. The hub's tokens are not valid.")
 _STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
 _STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409, "precondition_failed": 412}

@@ -10,16 +10,14 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from sqlalchemy import URL, delete, inspect, select, text
 
 from collegium.access.audit_log import AuditLog, AuditLogRow
-from collegium.access.credentials import remove_expired
 from collegium.database.unit_of_work import UnitOfWork, connect_database
 from collegium.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
 from collegium.machine.errors import NotFoundError
 from collegium.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
 from collegium.system.files import write_private
 from collegium.web.audit_context import AuditContext, build_local_context
-from collegium.web.errors import UnauthenticatedError
 from collegium.web.keyset import Key, Page
-from collegium.web.tokens import generate_secret, hash_secret, require_within_lifetime
+from collegium.web.tokens import require_within_lifetime
 from contracts.api.base import Name, StrictInteger
 from contracts.audit.hash_chain import check_chain
 from contracts.audit.log import AuditEntry, AuditOutcome, AuditRow
@@ -133,7 +131,7 @@ class ApiStore:
         return type(self), (self._settings_file,)
 
     def create_token(self, request: TokenRequest, issuer: Token | None = None) -> NewToken:
-        """Create a token. Only the hash of its secret is stored.
+        """Create a token.
 
         Args:
             request: Its name, scope and lifetime.
@@ -143,21 +141,16 @@ class ApiStore:
             NotAllowedError: It would outlive the issuer without being read-only.
             UnauthenticatedError: The issuer has just expired or been revoked.
         """
-        secret = generate_secret()
         expires_unix_s = now_unix_s() + (request.days or MAX_WRITE_TOKEN_DAYS) * DAY_S
         if issuer is not None and request.scope is not Scope.READ:
             if request.days is None:
                 expires_unix_s = issuer.expires_unix_s
             require_within_lifetime(expires_unix_s, issuer.expires_unix_s)
-        row = TokenRow(hash_secret(secret), request.name, request.scope, expires_unix_s=expires_unix_s)
+        columns = {"name": request.name, "scope": request.scope, "expires_unix_s": expires_unix_s}
         with self.database.write() as unit:
-            remove_expired(unit, TokenRow, now_unix_s())
-            if issuer is not None:
-                # A client can delay its request's body until after a revocation.
-                if (source := unit.get(TokenRow, issuer.id)) is None:
-                    raise UnauthenticatedError("your token has expired or was revoked")
-                row.issuers = LINEAGE.collect_issuers(unit, [source])
-            unit.add(row)
+            sources = [unit.get(TokenRow, issuer.id)] if issuer else []
+            issuers = LINEAGE.collect_issuers(unit, sources, now_unix_s())
+            row, secret = TokenRow.issue(unit, now_unix_s(), issuers=issuers, **columns)
         return NewToken(**dict(Token.model_validate(row)), secret=secret)
 
     def create_first_token(self) -> None:
@@ -177,8 +170,8 @@ class ApiStore:
     def authenticate(self, secret: str) -> Token | None:
         """Return the token with this secret, unless it is unknown, expired or revoked. Waits for no lock."""
         with self.database.read() as unit:
-            row = unit.scalar(select(TokenRow).filter_by(secret_hash=hash_secret(secret)))
-        return Token.model_validate(row) if row and row.expires_unix_s > now_unix_s() else None
+            row = TokenRow.authenticate(unit, [secret], now_unix_s()).get(secret)
+        return Token.model_validate(row) if row else None
 
     def list_tokens(self) -> list[Token]:
         """Return the tokens that have not been revoked, oldest first."""
@@ -190,8 +183,7 @@ class ApiStore:
         with self.database.write() as unit:
             if (row := unit.get(TokenRow, token_id)) is None:
                 raise NotFoundError(f"there is no token {token_id}")
-            LINEAGE.revoke_derived(unit, row)
-            unit.delete(row)
+            LINEAGE.revoke(unit, row)
 
     def audit(self, context: AuditContext, outcome: AuditOutcome, detail: str | None = None) -> int:
         """Append a row to the audit log, and return its number."""

@@ -7,7 +7,7 @@ from sqlalchemy import MetaData, Text, inspect, text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.access.audit_log import AuditLog, AuditLogRow, RefusalCount
-from collegium.access.credentials import TOKEN_KIND, TOKENS_TABLE, UNIQUE_IDS, Credential, Lineage
+from collegium.access.credentials import TOKEN_KIND, ApiToken, Lineage
 from collegium.database.base import Base, DigestText, Record, RowNumber
 from collegium.database.unit_of_work import UnitOfWork
 from collegium.web.audit_context import AuditAction, AuditContext
@@ -18,12 +18,10 @@ _TABLES = MetaData()
 """Kept apart from the hub's tables, because one process may load both."""
 
 
-class TokenRow(Credential):
-    """An API token."""
+class TokenRow(ApiToken):
+    """An API token with its scope."""
 
     metadata = _TABLES
-    __tablename__ = TOKENS_TABLE
-    __table_args__ = UNIQUE_IDS
 
     scope: Mapped[str]
 
@@ -80,7 +78,7 @@ def _migrate_tokens(unit: UnitOfWork) -> None:
         row = rows[old.id] = TokenRow(old.hash.hex(), old.name, old.scope, expires_unix_s=old.expires_unix_s)
         row.id = old.id
         if issuer := rows.get(issuers.get(old.id)):
-            row.issuers = LINEAGE.collect_issuers(unit, [issuer])
+            row.issuers = LINEAGE.collect_issuers(unit, [issuer], now_unix_s=0)  # even if it has expired
             if row.scope != "read":
                 row.expires_unix_s = min(row.expires_unix_s, issuer.expires_unix_s)
         if old.is_revoked or issuer in revoked:

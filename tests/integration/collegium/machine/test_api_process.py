@@ -16,7 +16,7 @@ from collegium.web.connections import MAX_HANDSHAKES
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import until
-from tests.support.node_settings import set_settings
+from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.support.operator_api import authorize
 
 
@@ -27,14 +27,7 @@ def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> No
         (folder / "site.log").write_text("a line")
     certificate, _ = self_signed(tmp_path)
     api = {"port": port, "certificate_file": "../certificate.pem", "key_file": "../key.pem"}
-    file = set_settings(
-        home / "hospital.toml",
-        name="north",
-        network="a",
-        ca_fingerprint="00" * 32,
-        data_folder="records",
-        api=api,
-    )
+    file = write_hospital_settings(home, api=api)
     (leftover := home / "api/tmp/upload").parent.mkdir(parents=True)
     leftover.touch()
     tls = ssl.create_default_context(cafile=certificate)

@@ -11,7 +11,7 @@ from fastapi.testclient import TestClient
 
 from contracts.task.privacy import DifferentialPrivacy
 from tests.support.local_policies import GRANT, PRIVACY, make_private
-from tests.support.node_settings import set_settings
+from tests.support.node_settings import write_hospital_settings
 from tests.support.operator_api import open_client
 from tests.support.plugins import make_wheel
 from tests.support.task_specs import task_spec
@@ -35,9 +35,7 @@ RECORD = {"text": "Zyxwvut has a cough", "label": "a"}
 def home(tmp_path: Path) -> Path:
     (tmp_path / "train.jsonl").write_text(json.dumps(RECORD))
     (home := tmp_path / "site").mkdir()
-    set_settings(
-        home / "hospital.toml", name="north", network="aurora", ca_fingerprint="00" * 32, data_folder=".."
-    )
+    write_hospital_settings(home, data_folder="..")
     write_policy(home / "policy/policy.json", build_default_policy("north"))
     store_offered_task(home / "state", SPEC)
     return home

@@ -11,7 +11,7 @@ from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.collegium.machine.test_backup import run
 from tests.support.local_world import run as run_process
-from tests.support.node_settings import set_settings
+from tests.support.node_settings import write_hospital_settings
 from tests.support.operator_api import open_client
 from tier_local.data.records import (
     HELDOUT_FILE,
@@ -78,8 +78,7 @@ def register(home: Path, task: Path, file: Path, exit_code: int = 0) -> None:
 @pytest.fixture
 def home(task: Path, tmp_path: Path) -> Path:
     (home := tmp_path / "site").mkdir()
-    paths = {"data_folder": "records", "model_cache": str(task.with_name("models"))}
-    set_settings(home / "hospital.toml", name="north", network="aurora", ca_fingerprint="00" * 32, **paths)
+    write_hospital_settings(home, model_cache=str(task.with_name("models")))
     write_policy(home / "policy" / "policy.json", build_default_policy("north"))
     register(home, task, export(tmp_path / "note.csv", 1))
     return home

@@ -14,7 +14,7 @@ from fastapi.testclient import TestClient
 from collegium.machine.api import routing
 from collegium.machine.api.store import ApiStore, Scope
 from tests.integration.collegium.machine.test_backup import run
-from tests.support.node_settings import set_settings
+from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.support.operator_api import authorize, open_client
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital import maintenance
@@ -30,14 +30,7 @@ FAULTS = ("invalid policy", "no policy", "invalid settings", "moved policy", "lo
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
     """The settings of a site that has been started, with its policy in a folder other than the default."""
-    file = set_settings(
-        tmp_path / "hospital.toml",
-        name="north",
-        network="aurora",
-        ca_fingerprint="00" * 32,
-        data_folder="records",
-        policy_file="rules/policy.json",
-    )
+    file = write_hospital_settings(tmp_path, policy_file="rules/policy.json")
     write_policy(tmp_path / "rules/policy.json", build_default_policy("north"))
     (tmp_path / "kit/sites").mkdir(parents=True)
     HospitalSettings.read(file).site_file().write(tmp_path / "kit/sites/north.json")
