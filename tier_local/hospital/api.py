@@ -31,8 +31,9 @@ from collegium.machine.api.routing import (
     SmallFile,
     create_emergency_router,
     create_routers,
+    require_scope,
 )
-from collegium.machine.api.store import Job
+from collegium.machine.api.store import Job, Scope
 from collegium.machine.errors import NotFoundError, translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import MIN_FREE_BYTES, all_pass
@@ -268,7 +269,10 @@ async def upload_dataset(
     ] = None,
     register: Annotated[bool, Query(description="Replace the records of the task's data set.")] = False,
     one_row_per_person: Annotated[
-        bool, Query(description="Declare that no person has several records. Needs `register`.")
+        bool,
+        Query(
+            description="Declare that nobody has several records. Needs `register` and the scope `policy`."
+        ),
     ] = False,
     revoke_others: Annotated[
         bool,
@@ -279,6 +283,9 @@ async def upload_dataset(
 
     The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow. The upload is deleted when the job ends.
     """
+    if one_row_per_person:
+        # It admits tasks whose ε holds only per record.
+        require_scope(context.token, Scope.POLICY, "one_row_per_person")
     await run_in_threadpool(hospital.require_approved, spec)
     if register:
         hospital.require_own_data_folder()

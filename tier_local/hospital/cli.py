@@ -470,16 +470,17 @@ def datasets(
 ) -> CommandResult:
     """List the registered data sets, their protection, and the approved tasks that use each."""
     from tier_local.site.policy.description import summarize_protection
+    from tier_local.site.policy.schema import Dataset
 
     if delete is not None:
         hospital.delete_dataset(delete)
         audit_command(hospital.file, f"delete data set {delete}")
-    found, policy = hospital.list_datasets(), hospital.read_policy()
-    lines = []
+    found, lines = hospital.list_datasets(), []
     for each in found:
+        declared = Dataset(one_row_per_person=each.one_row_per_person, privacy_waived=each.privacy_waived)
         lines.append(
             f"{each.name}: {each.records} records of {each.patients or 'unnamed'} patients; "
-            f"{summarize_protection(policy.get_dataset(each.name))}"
+            f"{summarize_protection(declared)}"
         )
         lines += (f"  {task}" for task in each.tasks)
     data = {"datasets": [each.model_dump() for each in found]}
@@ -543,6 +544,10 @@ def withdraw(
     dataset: Annotated[
         str | None, typer.Option(help="The data set to which line numbers refer, if there are several.")
     ] = None,
+    complete_list: Annotated[
+        bool,
+        typer.Option("--complete-list", help="Confirm that --patients repeats all earlier opt-outs."),
+    ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
     config: ConfigOption = None,
 ) -> CommandResult:
@@ -556,10 +561,17 @@ def withdraw(
     identifiers = [row for row in rows if row.strip()]
     hospital = open_hospital(config)
     withdrawal = hospital.withdraw(
-        named, line or [], heldout_line or [], identifiers, dry_run=dry_run, dataset=dataset
+        named,
+        line or [],
+        heldout_line or [],
+        identifiers,
+        dry_run=dry_run,
+        dataset=dataset,
+        is_complete_list=complete_list,
     )
     if not dry_run:
-        audit_command(hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients")
+        action = f"withdraw {withdrawal.records} records, {withdrawal.patients} patients"
+        audit_command(hospital.file, f"{action}, confirmed as complete" if complete_list else action)
     return CommandResult(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)))
 
 
@@ -639,6 +651,12 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
     for name in withdrawal.blocked_datasets:
         yield f"Warning: {name} names no patients. After a withdrawal, no task can use it until it does."
+    if withdrawal.opt_outs_to_repeat:
+        yield (
+            f"Warning: the site refuses all work until you repeat {withdrawal.opt_outs_to_repeat} more "
+            "opt-outs that an earlier version stored. If your list has them in another spelling, pass "
+            "--complete-list."
+        )
     if withdrawal.patients_not_found:
         yield f"Warning: the site knows no record of {withdrawal.patients_not_found} of the patients."
     if withdrawal.records_not_found:

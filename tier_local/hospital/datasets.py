@@ -33,7 +33,7 @@ _DISCLOSURE = (
 
 
 class Waiver(BaseModel):
-    """What a waiver of differential privacy for a data set exposes, and whether it is in force.
+    """The disclosure for a waiver of differential privacy for a data set, and whether it is in force.
 
     To waive, send back `disclosure_digest`. It changes with the records and with the approved tasks.
     """
@@ -63,9 +63,11 @@ class DatasetProtection:
     def require_fit(self, policy: Policy, spec: TaskSpec) -> None:
         """Raise `ConflictError` if a task needs a waiver that the data set does not have."""
         dataset = policy.get_dataset(self.name)
-        if hash_record_files(self.folder) is None:
+        if (records_digest := hash_record_files(self.folder)) is None:
             # That can only be declared with the records, whose registration checks it.
             dataset = dataset.model_copy(update={"one_row_per_person": True})
+        else:
+            dataset = dataset.restrict_to(records_digest)
         self._require_fit(policy, dataset, spec)
 
     def describe_waiver(self) -> Waiver:
@@ -84,7 +86,9 @@ class DatasetProtection:
                 message = f"that is not the current disclosure for {self.name}; read it again"
                 raise ConflictError(message, "wrong_disclosure")
             changes = {"privacy_waived": True, "records_digest": records_digest or ZERO_DIGEST}
-            self._save(policy, policy.get_dataset(self.name).model_copy(update=changes))
+            # The new digest must not extend a declaration about earlier records to these.
+            dataset = policy.get_dataset(self.name).restrict_to(records_digest)
+            self._save(policy, dataset.model_copy(update=changes))
 
     def revoke_waiver(self) -> None:
         """Require differential privacy again. Work without it stops, even within a round."""

@@ -24,6 +24,7 @@ from tier_local.site.policy.egress import EgressEvent, EgressLog, Payload, lock_
 from tier_local.site.policy.egress_summary import summarize_egress
 from tier_local.site.policy.schema import (
     ROOT_DATASET,
+    Dataset,
     Policy,
     find_privacy_gap,
     find_refusals,
@@ -109,9 +110,7 @@ class Scope:
         """Return whether differential privacy is waived for the records that the task's data set has now."""
         if self.site.dataset is None or not (dataset := policy.get_dataset(self.site.dataset)).privacy_waived:
             return False
-        # Files can also be replaced without registering them, as in an external data folder.
-        digest = dataset.records_digest
-        return digest is None or digest == (hash_record_files(self.site.data_folder) or ZERO_DIGEST)
+        return self._is_current(dataset)
 
     @contextmanager
     def lock_log(self) -> Iterator[tuple[EgressLog, int]]:
@@ -178,16 +177,24 @@ class Scope:
                 "have that many, approve it again with more --rounds",
             )
         dataset = policy.get_dataset(site.dataset)
-        if (
-            dataset.privacy_waived
-            and find_privacy_gap(policy.privacy, dataset, self.spec)
-            and not self.has_waiver(policy)
-        ):
-            yield PolicyRefusalError(
-                Rule.PRIVACY,
-                f"the records of {site.dataset} are not those for which differential privacy was waived; "
-                f"register those again, or run `collegium hospital waive {site.dataset}`",
-            )
+        if find_privacy_gap(policy.privacy, Dataset(), self.spec) and not self._is_current(dataset):
+            if dataset.privacy_waived:
+                yield PolicyRefusalError(
+                    Rule.PRIVACY,
+                    f"the records of {site.dataset} are not those for which differential privacy was waived; "
+                    f"register those again, or run `collegium hospital waive {site.dataset}`",
+                )
+            elif dataset.one_row_per_person:
+                yield PolicyRefusalError(
+                    Rule.PRIVACY,
+                    f"the records of {site.dataset} are not those that were declared to have one row per "
+                    "person; if that is still true, register them with --one-row-per-person",
+                )
+
+    def _is_current(self, dataset: Dataset) -> bool:
+        """Return whether the hospital's declarations are about the files that the data set has now."""
+        digest = dataset.records_digest
+        return digest is None or dataset.restrict_to(hash_record_files(self.site.data_folder)) == dataset
 
     def _require_in_force(self, policy: Policy) -> None:
         require_kill_switch_off(self.settings.policy_file)

@@ -62,6 +62,12 @@ def create_emergency_router() -> APIRouter:
     return _create_router(Scope.OPERATE, _EmergencyRoute)
 
 
+def require_scope(token: Token, required: Scope, subject: str = "this") -> None:
+    """Raise `NotAllowedError` unless the token's scope includes the one that `subject` needs."""
+    if not token.scope.includes(required):
+        raise NotAllowedError(f"{subject} needs the scope {required}, but the token has {token.scope}")
+
+
 def _create_router(scope: Scope, route_class: type[JsonRoute]) -> APIRouter:
     return APIRouter(
         route_class=route_class,
@@ -156,8 +162,7 @@ class _ScopedRoute(JsonRoute):
         assert isinstance(security, params.Security) and security.scopes  # noqa: PT018
         if self.is_rate_limited:
             request.app.state.access.requests.require(str(token.id))
-        if not token.scope.includes(required := Scope(security.scopes[0])):
-            raise NotAllowedError(f"this needs the scope {required}, but the token has {token.scope}")
+        require_scope(token, Scope(security.scopes[0]))
         request.state.token = token
 
     async def _change(self, request: Request, context: AuditContext, handle: _Handler) -> Response:

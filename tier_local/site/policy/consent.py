@@ -10,12 +10,14 @@ Invariants:
 * Uses and withdrawals are serialized: either the withdrawal reports the use, or the use is refused.
 * Without the ledger's key all work is refused, because withdrawn records could not be recognized.
 * Likewise if the key was replaced or withdrawals have disappeared, which high-water marks show (see `marks`).
+* Likewise until each opt-out that was stored under an earlier `_PATIENT_HASH_VERSION` has been repeated.
 """
 
 import hashlib
 import hmac
 import json
 import os
+import re
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -45,6 +47,7 @@ _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn_patients (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS outdated_opt_outs (hash BLOB PRIMARY KEY);
 -- Patients may withdraw after their records have left the data files.
 CREATE TABLE IF NOT EXISTS patient_records (patient BLOB, hash BLOB, PRIMARY KEY (patient, hash));
 -- Most rounds use the same set of records, so each set is stored once.
@@ -96,11 +99,10 @@ class ConsentLedger:
         Raises:
             PolicyRefusalError: Patients were withdrawn, but their records cannot be recognized.
         """
-        (version,) = self._database.execute("PRAGMA user_version").fetchone()
-        if self.has_withdrawn_patients() and version != _PATIENT_HASH_VERSION:
+        if self.list_outdated_opt_outs():
             raise PolicyRefusalError(
                 Rule.CONSENT,
-                "patients' hashes have changed: register the records again, and repeat all opt-outs",
+                "patients' hashes have changed: repeat all opt-outs with `collegium hospital withdraw`",
             )
         if self.has_withdrawn_patients() and any(record.patient is None for record in records):
             raise PolicyRefusalError(
@@ -146,6 +148,12 @@ class ConsentLedger:
         """Return the keyed hash that stands for a patient's identifier in the ledger and the data files."""
         return self.keyed_hash(b"patient\0" + normalize_patient_id(identifier).encode(errors="surrogatepass"))
 
+    def hash_legacy_patient(self, identifier: str) -> bytes:
+        """Return the hash that an identifier had while its case and its separators still mattered."""
+        identifier = re.sub(r"^(.*/)?Patient/|^urn:uuid:|/_history/[^/]*$", "", identifier.strip())
+        identifier = re.sub(r"^0*([0-9]+)(\.0)?$", r"\1", identifier)
+        return self.keyed_hash(b"patient\0" + identifier.encode(errors="surrogatepass"))
+
     def link_patients(self, records: Iterable[Record]) -> None:
         """Remember to which patient each record belongs, if it names one."""
         rows = [(each.patient, self._hash(each)) for each in records if each.patient is not None]
@@ -161,8 +169,14 @@ class ConsentLedger:
         rows = [(each, now_unix_s) for each in patients]
         self._added["withdrawn_patients"].update(each for each, _ in rows)
         self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
-        if rows:
-            self._database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
+
+    def list_outdated_opt_outs(self) -> set[bytes]:
+        """Return the hashes of the patients who withdrew under an earlier version, and not since."""
+        return {each for (each,) in self._database.execute("SELECT hash FROM outdated_opt_outs")}
+
+    def settle_opt_outs(self, outdated: Iterable[bytes]) -> None:
+        """Note that these outdated opt-outs have been repeated. Their hashes stay withdrawn too."""
+        self._database.executemany("DELETE FROM outdated_opt_outs WHERE hash = ?", zip(outdated))
 
     def has_withdrawn_patients(self) -> bool:
         """Return whether any patient was withdrawn as a whole."""
@@ -326,6 +340,7 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
         file.touch(mode=0o600)
         with closing(sqlite3.connect(file, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
             database.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {_TABLES}")
+            _mark_outdated_opt_outs(database)
             ledger, marks = (
                 ConsentLedger(database, _load_or_create_key(database, folder / KEY_FILE)),
                 Marks(folder),
@@ -339,6 +354,12 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
             marks.advance(mark)
     except (OSError, sqlite3.Error) as error:
         raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
+
+
+def _mark_outdated_opt_outs(database: sqlite3.Connection) -> None:
+    if database.execute("PRAGMA user_version").fetchone() != (_PATIENT_HASH_VERSION,):
+        database.execute("INSERT OR IGNORE INTO outdated_opt_outs SELECT hash FROM withdrawn_patients")
+        database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
 
 
 def _require_marks(ledger: ConsentLedger, marks: Marks, folder: Path) -> list[Mark]:

@@ -30,7 +30,7 @@ from pydantic import (
 )
 
 from collegium.system.text_file import decode_text
-from contracts.digests import Digest, sha256_digest
+from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 from contracts.job import Destination, JobKind, OtherDestination
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.sanitize import describe_validation_error
@@ -43,6 +43,8 @@ from tier_local.network import SiteName
 from tier_local.rules import Rule
 
 MAX_POLICY_BYTES = 1 << 16
+MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON = 10, 20
+"""The highest limits that a policy may set. Higher ones would amount to a waiver without its disclosure."""
 KILL_SWITCH_FILE = "STOP"
 """All work is refused while this file exists next to the policy. It is fixed, so a pause needs no policy."""
 OLD_SCHEMA = "collegium.policy/1"
@@ -62,6 +64,18 @@ def _validate_time_zone(name: str) -> str:
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise ValueError("unknown time zone; use an IANA name such as Europe/Berlin") from error
     return name
+
+
+def _limit_epsilon(highest: float) -> AfterValidator:
+    def validate(epsilon: float) -> float:
+        if epsilon > highest:
+            raise ValueError(
+                f"a limit above {highest:g} hardly protects a patient. Lower it; to permit more on one data "
+                "set, run `collegium hospital waive`, which first shows what that exposes"
+            )
+        return epsilon
+
+    return AfterValidator(validate)
 
 
 ClockTime = Annotated[str, StringConstraints(pattern=r"^([01][0-9]|2[0-3]):[0-5][0-9]$")]
@@ -89,14 +103,21 @@ class Grant(_PolicyModel):
 
 
 class Dataset(_PolicyModel):
-    """What the hospital has declared about a data set. One without an entry has these defaults."""
+    """The hospital's declarations about a data set. One without an entry has these defaults."""
 
     one_row_per_person: bool = False
     """Whether no person has several records, so that ε per record is ε per patient."""
     privacy_waived: bool = False
     """Whether approved tasks may use it without differential privacy."""
     records_digest: Digest | None = None
-    """Of its files, when they were last registered or waived; zero without any. A waiver covers no others."""
+    """Of its files, when they were last registered or waived; zero without any."""
+
+    def restrict_to(self, records_digest: str | None) -> "Dataset":
+        """Return the declarations that hold for the files with this `hash_record_files`.
+
+        None holds for files that were replaced without registering them, as in an external data folder.
+        """
+        return self if self.records_digest in (None, records_digest or ZERO_DIGEST) else Dataset()
 
 
 class WorkLimits(_PolicyModel):
@@ -146,8 +167,8 @@ class PrivacyLimits(_PolicyModel):
     """The differential privacy per patient that a task must have, unless its data set has a waiver."""
 
     delta: TargetDelta
-    max_epsilon_per_task: Annotated[float, Field(gt=0, le=1000)]
-    max_total_epsilon: Annotated[float, Field(gt=0, le=1000)]
+    max_epsilon_per_task: Annotated[float, Field(gt=0), _limit_epsilon(MAX_EPSILON_PER_TASK)]
+    max_total_epsilon: Annotated[float, Field(gt=0), _limit_epsilon(MAX_TOTAL_EPSILON)]
     """The budget of all tasks together, whatever their data sets. It never renews."""
 
 

@@ -131,6 +131,16 @@ def test_a_token_that_is_revoked_during_its_request_creates_none(file: Path) -> 
     assert store.list_tokens() == [], "a repeated `init` must not let anybody back in"
 
 
+def test_a_token_that_expires_during_its_request_creates_none(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = ApiStore(file)
+    issuer = store.create_token(TokenRequest(name="guest", scope=Scope.POLICY))
+    monkeypatch.setattr(time, "time", partial(float, issuer.expires_unix_s))
+    with pytest.raises(UnauthenticatedError):
+        store.create_token(TokenRequest(name="heir", scope=Scope.READ), issuer)
+
+
 def read_log(client: TestClient, *fields: str) -> list[tuple[object, ...]]:
     return [tuple(row[name] for name in fields) for row in client.get("/v1/audit").json()["items"]]
 

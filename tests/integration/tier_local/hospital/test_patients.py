@@ -26,7 +26,6 @@ from tier_local.hospital.api import API
 from tier_local.hospital.operations import Hospital
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.runners.commands import read_spec
-from tier_local.site.policy import consent
 from tier_local.site.policy.consent import RoundInfo, open_ledger
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.vote_groups import select_records
@@ -97,18 +96,6 @@ def test_vote_group_is_never_one_patient(home: Path, task: Path) -> None:
         first, second = (select_records(ledger, records, data, 3) for _ in range(2))
     assert first == second
     assert sorted(list_patients([records[index] for index in first])) == sorted(set(list_patients(records)))
-
-
-def test_opt_outs_with_outdated_hashes_stop_the_site(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    records = read(home, TRAINING_FILE)
-    with open_ledger(home / "state") as ledger:
-        ledger.withdraw_patients([bytes(16)], 1)
-    monkeypatch.setattr(consent, "_PATIENT_HASH_VERSION", 99)
-    with open_ledger(home / "state") as ledger:
-        with pytest.raises(PolicyRefusalError):
-            ledger.without_withdrawn(records)
-        ledger.withdraw_patients([records[0].patient], 2)
-        assert len(ledger.without_withdrawn(records)) == len(records) - 3
 
 
 def test_withdrawal_covers_a_patients_past_and_future_records(home: Path, task: Path, tmp_path: Path) -> None:

@@ -1,20 +1,25 @@
 """Records reach only the tasks, and lose only the protection, that the hospital chose for them."""
 
 import copy
+import json
 import shutil
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from collegium.machine.api.store import Scope
 from collegium.system.checks import all_pass
 from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.local_policies import PRIVACY_LIMITS
+from tests.support.operator_api import authorize, open_client
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.task_specs import changed
 from tier_local.data.records import hash_record_files
+from tier_local.hospital.api import API
 from tier_local.network import Network
 from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.rules import Rule
@@ -32,6 +37,11 @@ def private(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
 @pytest.fixture(scope="module")
 def pilot(private: DraftedTask) -> DraftedTask:
     return vary(private, "pilot", privacy=None)
+
+
+@pytest.fixture(scope="module")
+def per_record(private: DraftedTask) -> DraftedTask:
+    return vary(private, "per-record", privacy=private.spec.privacy.model_dump() | {"unit": "record"})
 
 
 @pytest.fixture
@@ -129,14 +139,53 @@ def test_neither_a_default_nor_the_server_chooses_the_data_set(site: Site, priva
     assert not site.hospital.list_datasets()
 
 
-def test_privacy_per_record_needs_one_row_per_person(site: Site, private: DraftedTask) -> None:
-    task = vary(private, "per-record", privacy=private.spec.privacy.model_dump() | {"unit": "record"})
-    site.approve(task.spec, "stays")
-    assert register(site, PATIENT_ROWS, "--spec", task.file, exit_code=3) == "privacy_required"
-    declared = "--spec", task.file, "--one-row-per-person"
+def test_privacy_per_record_needs_one_row_per_person(site: Site, per_record: DraftedTask) -> None:
+    site.approve(per_record.spec, "stays")
+    assert register(site, PATIENT_ROWS, "--spec", per_record.file, exit_code=3) == "privacy_required"
+    declared = "--spec", per_record.file, "--one-row-per-person"
     assert register(site, [*PATIENT_ROWS, PATIENT_ROWS[0]], *declared, exit_code=3) == "repeated_patients"
     register(site, PATIENT_ROWS, *declared)
-    assert refusal(site, task) is None
+    assert refusal(site, per_record) is None
+
+
+def test_only_a_policy_token_declares_one_row_per_person(site: Site, per_record: DraftedTask) -> None:
+    site.approve(per_record.spec, "stays")
+    client, rows = open_client(API, site.hospital.file), per_record.rows.read_bytes()
+    url = f"/v1/tasks/{per_record.spec.digest}/dataset?register=true&one_row_per_person=true"
+    refused = client.post(url, content=rows, headers=authorize(site.hospital.file, Scope.OPERATE))
+    assert (refused.json()["code"], site.hospital.list_datasets()) == ("not_allowed", [])
+    job = client.post(url, content=rows).headers["Location"]
+    assert client.get(job, params={"wait_s": 120}).json()["state"] == "succeeded"
+    assert site.hospital.list_datasets()[0].one_row_per_person
+
+
+def test_files_that_were_replaced_by_hand_lose_the_declaration(
+    site: Site, per_record: DraftedTask, private: DraftedTask
+) -> None:
+    site.join(per_record, "stays")
+    site.approve(private.spec, "stays")
+    file = site.home / "records/stays/train.jsonl"
+    file.write_text(file.read_text() * 2)
+    assert [refusal(site, each) for each in (per_record, private)] == [Rule.PRIVACY, None]
+    assert not site.hospital.list_datasets()[0].one_row_per_person
+    site.run("approve", "--spec", per_record.file, "--dataset", "stays", "--yes", exit_code=3)
+    site.run("waive", "stays", "--yes")
+    site.run("waive", "stays", "--revoke")
+    assert refusal(site, per_record) is Rule.PRIVACY
+
+
+@pytest.mark.parametrize(("name", "highest"), [("max_epsilon_per_task", 10), ("max_total_epsilon", 20)])
+def test_high_limits_cannot_stand_in_for_a_waiver(
+    site: Site, private: DraftedTask, name: str, highest: int
+) -> None:
+    site.join(private, "stays")
+    client, file = open_client(API, site.hospital.file), site.hospital.settings.policy_file
+    assert client.patch("/v1/policy", json={"privacy": PRIVACY_LIMITS | {name: highest}}).is_success
+    too_high = {"privacy": PRIVACY_LIMITS | {name: highest + 0.5}}
+    assert client.patch("/v1/policy", json=too_high).json()["code"] == "invalid_policy"
+    assert refusal(site, private) is None
+    file.write_text(json.dumps(json.loads(file.read_text()) | too_high))
+    assert refusal(site, private) is Rule.POLICY_FILE
 
 
 def test_a_network_learns_before_it_signs_that_too_few_rounds_were_granted(tmp_path: Path) -> None:
