@@ -4,6 +4,7 @@ import hmac
 import secrets
 import socket
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -28,23 +29,33 @@ def listen_on_loopback() -> socket.socket:
 
 
 @contextmanager
-def serve_connections(listener: socket.socket, handle: Handler, expected: int = 0) -> Iterator[int]:
+def serve_connections(
+    listener: socket.socket, handle: Handler, expected: int = 0, *, token: bytes = b""
+) -> Iterator[int]:
     """Handle each connection in its own thread, and yield the port. Afterwards, close them and wait.
 
     Args:
         listener: A listening socket, which is closed after the block.
         handle: Serves one connection, which is closed when it returns or raises ``OSError``.
         expected: Raises the limit of concurrent connections, beyond which new ones are closed.
+        token: What a client must send first. At the limit, a new connection replaces the oldest one that has
+            not, so that clients without the token cannot keep the others out.
     """
     threads: dict[socket.socket, threading.Thread] = {}
-    stopping = threading.Event()
+    unauthenticated: OrderedDict[socket.socket, None] = OrderedDict()
+    lock, stopping = threading.Lock(), threading.Event()
 
     def run(connection: socket.socket) -> None:
-        try:
-            with connection, suppress(OSError):
-                handle(connection)
-        finally:
-            del threads[connection]
+        with connection, suppress(OSError):
+            try:
+                if not token or _receive_token(connection, token):
+                    with lock:
+                        unauthenticated.pop(connection, None)
+                    handle(connection)
+            finally:
+                with lock:
+                    unauthenticated.pop(connection, None)
+                    del threads[connection]
 
     def accept() -> None:
         while not stopping.is_set():
@@ -53,10 +64,15 @@ def serve_connections(listener: socket.socket, handle: Handler, expected: int = 
             except OSError:
                 stopping.wait(_ACCEPT_BACKOFF_S)
                 continue
-            if len(threads) >= _MAX_CONNECTIONS + expected:
-                connection.close()
-                continue
-            threads[connection] = thread = threading.Thread(target=run, args=(connection,), daemon=True)
+            with lock:
+                if len(threads) >= _MAX_CONNECTIONS + expected:
+                    if not unauthenticated:
+                        connection.close()
+                        continue
+                    _shut_down(unauthenticated.popitem(last=False)[0])
+                if token:
+                    unauthenticated[connection] = None
+                threads[connection] = thread = threading.Thread(target=run, args=(connection,), daemon=True)
             thread.start()
 
     with listener:
@@ -76,14 +92,7 @@ def serve_connections(listener: socket.socket, handle: Handler, expected: int = 
 def serve_sandbox(handle: Handler) -> Iterator[str]:
     """Serve local clients that know a new token; yield the ``PORT:TOKEN`` for `connect_to_supervisor`."""
     token = secrets.token_hex(32)
-
-    def authenticate(connection: socket.socket) -> None:
-        connection.settimeout(REQUEST_TIMEOUT_S)
-        with connection.makefile("rb", buffering=0) as stream:
-            if hmac.compare_digest(stream.readline(len(token)), token.encode()):
-                handle(connection)
-
-    with serve_connections(listen_on_loopback(), authenticate) as port:
+    with serve_connections(listen_on_loopback(), handle, token=token.encode()) as port:
         yield f"{port}:{token}"
 
 
@@ -119,6 +128,12 @@ def tune_connection(connection: socket.socket) -> None:
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6)):
         connection.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+def _receive_token(connection: socket.socket, token: bytes) -> bool:
+    connection.settimeout(REQUEST_TIMEOUT_S)
+    with connection.makefile("rb", buffering=0) as stream:
+        return hmac.compare_digest(stream.readline(len(token)), token)
 
 
 def _shut_down(connection: socket.socket) -> None:

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import psutil
@@ -159,6 +159,25 @@ def test_relay_serves_the_sandbox_but_nobody_without_its_token(service: socket.s
         assert run(*SANDBOX.command([sys.executable, "-c", ECHO, address])).stdout == "reply\n"
         with connect_to_supervisor(address[:-1] + "x") as stranger:
             assert stranger.recv(5) == b""
+
+
+def test_clients_without_the_token_cannot_fill_the_relay() -> None:
+    def echo(client: socket.socket) -> None:
+        while data := client.recv(5):
+            client.sendall(data)
+
+    def is_served(connection: socket.socket) -> bool:
+        connection.sendall(b"hello")
+        return connection.recv(5) == b"hello"
+
+    with serve_sandbox(echo) as address, ExitStack() as stack:
+        earlier = stack.enter_context(connect_to_supervisor(address))
+        assert is_served(earlier)
+        target = "127.0.0.1", int(address.partition(":")[0])
+        flood = [stack.enter_context(socket.create_connection(target, 5)) for _ in range(300)]
+        assert is_served(stack.enter_context(connect_to_supervisor(address)))
+        assert is_served(earlier)
+        assert flood[0].recv(1) == b""
 
 
 def find_factories(folder: Path) -> list[psutil.Process]:
