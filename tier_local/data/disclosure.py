@@ -58,7 +58,11 @@ def find_shared_maximum(sizes: Iterable[float]) -> float:
 
 def find_contribution_limit(sizes: Iterable[float]) -> float:
     """Return the most that one patient may add to a sum, given each one's part; 0 if there are too few."""
-    return _MAX_DOMINANCE * find_shared_maximum(sizes)
+    parts = sorted(sizes, reverse=True)
+    if len(parts) < MIN_PATIENTS:
+        return 0
+    # Most parts must stay as they are. If nearly all became the limit, the sum would be one patient's value.
+    return _MAX_DOMINANCE * parts[min(MIN_PATIENTS, len(parts) // 2) - 1]
 
 
 def sum_records(records: Counter[Hashable]) -> int:

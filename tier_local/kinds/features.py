@@ -63,10 +63,11 @@ class Scale(SpecModel):
             is_kept_N &= abs(values_N - median) <= _OUTLIER_RANGES * (high - low)
         values_N, patients_N = values_N[is_kept_N], np.unique(patients_N[is_kept_N], return_inverse=True)[1]
         distances_P = np.sqrt(np.bincount(patients_N, (values_N - median) ** 2) / np.bincount(patients_N))
-        if len(distances_P) < MIN_PATIENTS:
+        limit, distances_N = find_contribution_limit(distances_P.tolist()), distances_P[patients_N]
+        # With a limit of 0, the mean is the median itself, so enough patients must share that value.
+        if limit == 0 and np.count_nonzero(distances_P == 0) < MIN_PATIENTS:
             return cls(mean=0.0, std=1.0)
         # Top-coding: move the values of an outlying patient towards the median.
-        limit, distances_N = find_contribution_limit(distances_P.tolist()), distances_P[patients_N]
         is_far_N = distances_N > limit
         values_N[is_far_N] = median + (values_N[is_far_N] - median) * limit / distances_N[is_far_N]
         std = round_to_two_digits(float(values_N.std())) if np.ptp(values_N) else 1.0

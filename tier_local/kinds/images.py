@@ -27,7 +27,7 @@ from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData
 from tier_local.data.cells import parse_cell
-from tier_local.data.disclosure import find_shared_maximum
+from tier_local.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
@@ -44,6 +44,7 @@ _CALL = """processor = transformers.ViTImageProcessorPil.from_pretrained(".")
 outputs = model(**processor(image, return_tensors="pt")).logits  # with `image` opened by Pillow"""
 _FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")
 _MIN_SIZE, _MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 8, 64, 224, 512
+_SIZE_STEP = 8
 _BRIGHTNESS_BINS = Bins([0.2, 0.4, 0.6, 0.8])
 
 
@@ -100,8 +101,11 @@ class ImageClassification(Classifier[ImageOptions]):
                 image = _decode_image(data.inputs[0], row[data.inputs[0]])
                 sizes.append(max(image.size))
                 channels.append(1 if image.mode == "L" else 3)
+        if sizes.count(size := int(find_shared_maximum(sizes))) < MIN_PATIENTS:
+            # The exact size may be that of one patient's image.
+            size -= size % _SIZE_STEP
         return {
-            "image_size": min(max(find_shared_maximum(sizes), _MIN_SIZE), _MAX_SCRATCH_SIZE),
+            "image_size": min(max(size, _MIN_SIZE), _MAX_SCRATCH_SIZE),
             "channels": max(find_shared_maximum(channels), 1),
         }
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from typer.testing import CliRunner
 
@@ -16,6 +17,7 @@ from contracts.task.draft import WAIVER_NOTICE
 from deploy.demo import random_llama
 from tests.support.kind_data import Rows, make_images, make_series, make_stays, make_table, write_rows
 from tier_local.data.identifier_columns import explain_identifier_name
+from tier_local.kinds.features import Scale
 from tier_local.kinds.tabular import TabularClassification
 
 TABLE, INPUTS = "tabular-classification", ["age", "lactate", "ward"]
@@ -166,6 +168,26 @@ def test_one_patients_outlier_and_many_rows_do_not_show(language: dict[str, Any]
 
     for (rows, options), (more_extreme, _) in zip(make_samples(100), make_samples(160), strict=True):
         assert draft(rows, **options).copied_values == draft(more_extreme, **options).copied_values
+
+
+@pytest.mark.parametrize("patients", range(10, 22))
+def test_a_scale_of_few_patients_is_not_that_of_the_middle_one(patients: int) -> None:
+    ages = np.linspace(20, 90, patients)
+    ages[patients // 2 - 1 : patients // 2 + 1] = 53.37, 53.38
+    scale = Scale.fit(ages)
+    assert (scale.mean, scale.std) == pytest.approx((ages.mean(), ages.std()), abs=0.6)
+    assert Scale.fit([*ages[:-1], 250]) == Scale.fit([*ages[:-1], 300])
+
+
+def test_a_scale_is_a_single_value_only_if_ten_patients_share_it() -> None:
+    assert Scale.fit([7.3] * 9 + [1, 20]) == Scale(mean=0, std=1)
+    assert Scale.fit([7.3] * 10 + [1, 20]) == Scale(mean=7.3, std=1)
+
+
+def test_the_image_size_is_not_that_of_one_patient() -> None:
+    rows = [{"pixels": [[n] * (21 + n)] * (21 + n), "label": "ab"[n % 2]} for n in range(20)]
+    task = draft(rows, kind="image-classification", one_row_per_person=True)
+    assert task.copied_values["data.options.image_size"] == 24
 
 
 def test_a_kind_cannot_copy_a_rare_value(monkeypatch: pytest.MonkeyPatch) -> None:
