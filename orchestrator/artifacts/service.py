@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from collegium.web.errors import NotAllowedError, NotFoundError
-from orchestrator.artifacts.expiry import find_expired_proposers
+from orchestrator.artifacts.expiry import find_first_proposers, has_expired, is_proposed_again
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadProgress, UploadRange
 from orchestrator.audit.queries import AuditRepository
@@ -53,7 +53,7 @@ class ArtifactService:
             TooManyRequestsError: The caller's daily quota is used up.
             NotAllowedError: The caller is a node without a proposer's grant, or the grant is used up.
             TooLargeError: The artifact exceeds the size limit of the store or the grant.
-            ProposalDeletedError: It is an expired proposal.
+            ProposalDeletedError: The caller is a node, and it is an expired proposal.
             DigestMismatchError: The content does not match the digest.
             StorageFullError: The store is full.
         """
@@ -81,7 +81,7 @@ class ArtifactService:
             TooManyRequestsError: The caller's daily quota is used up.
             NotAllowedError: The caller is a node without a proposer's grant, or the grant is used up.
             TooLargeError: The artifact exceeds the size limit of the store or the grant.
-            ProposalDeletedError: It is an expired proposal.
+            ProposalDeletedError: The caller is a node, and it is an expired proposal.
             ConflictError: The offset is wrong, or too many uploads are unfinished.
             ChunkLengthError: The chunk is longer than announced.
             DigestMismatchError: The complete content does not match the digest.
@@ -100,20 +100,21 @@ class ArtifactService:
             usage = unit[UsageRepository].today(principal.account, now_unix_s)
             require_change_quota(usage.changes + 1, principal.role, now_unix_s)
             require_within_quota(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
-            proposers = find_expired_proposers(unit, digest)
-        # Training is deterministic, so a network may arrive at its own expired proposal again.
-        if proposers and principal.node not in proposers:
-            raise ProposalDeletedError(digest)
-        if principal.node is not None:
-            self.grants.authorize_upload(principal, digest, size_bytes)
-        if proposers:
-            # The grant now names the file, which revives it unless the grant's round is settled too.
-            self._require_unexpired(digest)
-
-    def _require_unexpired(self, digest: str) -> None:
+        if principal.node is None:
+            # A proposer may have named the digest of a future aggregate or task, which must not block it.
+            return
         with self.database.read() as unit:
-            if find_expired_proposers(unit, digest):
-                raise ProposalDeletedError(digest)
+            proposers = find_first_proposers(unit, digest)
+            is_expired = bool(proposers) and has_expired(unit, self.store, digest)
+        # Training is deterministic, so a network may arrive at its own expired proposal again.
+        if is_expired and principal.node not in proposers:
+            raise ProposalDeletedError(digest)
+        self.grants.authorize_upload(principal, digest, size_bytes)
+        if is_expired:
+            with self.database.read() as unit:
+                # The grant now names the file, which counts only while the grant's round is open.
+                if not is_proposed_again(unit, digest):
+                    raise ProposalDeletedError(digest)
 
     def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
         """Audit an upload, also of an existing artifact whose first uploader died before being audited."""
@@ -147,5 +148,7 @@ class ArtifactService:
         try:
             return self.store.size_bytes(digest)
         except NotFoundError:
-            self._require_unexpired(digest)
+            with self.database.read() as unit:
+                if has_expired(unit, self.store, digest) and not is_proposed_again(unit, digest):
+                    raise ProposalDeletedError(digest) from None
             raise

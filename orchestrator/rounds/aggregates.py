@@ -52,6 +52,10 @@ class AggregateRepository(Repository):
         forged = self.forged_rounds.get(state.task)
         return not state.is_voided and (forged is None or state.round < forged)
 
+    def references_digest(self, digest: str) -> bool:
+        """Return whether a coordinator has reported an aggregate with this digest."""
+        return self._session.scalar(select(AggregateRecord.key).filter_by(digest=digest).limit(1)) is not None
+
     def list_unchecked(self, states: Sequence[RoundState]) -> list[int]:
         """Return the numbers of those final rounds whose aggregate no coordinator has reported."""
         query = select(AggregateRecord).where(AggregateRecord.key.in_(map(build_state_key, states)))

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from collegium.web.audit_context import AuditAction, AuditContext
 from collegium.web.correlation import new_correlation_id
-from orchestrator.artifacts.expiry import is_unneeded, iter_unaccepted
+from orchestrator.artifacts.expiry import has_expired, is_proposed_again, iter_unaccepted
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import mask_digest
@@ -20,6 +20,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.models.queries import EvaluationRepository
+from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
 
 logger = logging.getLogger(__name__)
@@ -69,7 +70,7 @@ class RetentionService:
         stored = set(self.artifacts.list_unused_since(indexed_unix_s))
         with self.database.read() as unit:
             unaccepted = sorted(stored.intersection(iter_unaccepted(unit)))
-        removed = self._remove_all(unaccepted, _has_expired, indexed_unix_s)
+        removed = self._remove_all(unaccepted, self._is_obsolete, indexed_unix_s)
         if self.retention_s:
             before_unix_s = now_unix_s - self.retention_s
             old = self.artifacts.list_unused_since(before_unix_s)
@@ -77,6 +78,16 @@ class RetentionService:
         if removed:
             logger.info("deleted %d expired proposals and unreferenced artifacts", len(removed))
         return removed
+
+    def _is_obsolete(self, unit: UnitOfWork, digest: str) -> bool:
+        # An evaluation does not keep a proposal, but a task that is still being prepared does.
+        return has_expired(unit, self.artifacts, digest) and not (
+            is_proposed_again(unit, digest)
+            # The coordinator reports an aggregate before it uploads it, and so before the chain names it.
+            or unit[AggregateRepository].references_digest(digest)
+            or unit[GovernanceActionRepository].references_digest(digest)
+            or unit[SpecRepository].references_digest(digest)
+        )
 
     def _remove_all(self, digests: Iterable[str], may_go: _Rule, before_unix_s: int) -> list[str]:
         def is_candidate(digest: str) -> bool:
@@ -95,14 +106,6 @@ class RetentionService:
             attempt = AuditContext(lambda: action, principal="retention", role="host")
             unit[AuditRepository].append(attempt.entry("done", self.clock.now_unix_s()))
         return True
-
-
-def _has_expired(unit: UnitOfWork, digest: str) -> bool:
-    # An evaluation does not keep a proposal, but a task that is still being prepared does.
-    return is_unneeded(unit, digest) and not (
-        unit[GovernanceActionRepository].references_digest(digest)
-        or unit[SpecRepository].references_digest(digest)
-    )
 
 
 def is_referenced(unit: UnitOfWork, digest: str) -> bool:

@@ -6,6 +6,7 @@ import re
 import warnings
 import zipfile
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -24,8 +25,9 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.database import SqlDatabase
 from orchestrator.reports.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
-from tests.chain.anvil import Anvil
-from tests.chain.driver import COUNCIL_LINE, FUNDER, ChainDriver, RoundScript
+from orchestrator.worker.retention import RetentionService
+from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.driver import APPEAL_S, COUNCIL_LINE, FUNDER, ChainDriver, RoundScript
 from tests.support.databases import new_database, open_test_database
 
 ENTRY = AuditEntry(
@@ -190,3 +192,29 @@ def test_outdated_bundle_gives_no_verdict(case: BundleCase) -> None:
         case.driver.play(1, case.driver.open_round(1), RoundScript())
         code, output = case.verify(case.bundle)
     assert (code, "outdated" in output) == (2, True), output
+
+
+def test_a_bundle_verifies_after_the_hub_has_deleted_a_refused_proposal(tmp_path: Path) -> None:
+    with running_anvil(tmp_path / "anvil.log") as anvil:
+        driver = ChainDriver(anvil, tmp_path / "artifacts")
+        task, deployment = driver.create_task(rounds=1), driver.deployment
+        number = driver.open_round(task)
+        driver.play(task, number, RoundScript(harmful=frozenset(driver.view(task, number).proposers[:1])))
+        (refused,) = (each for each in driver.view(task, number).proposals if not each.accepted)
+        driver.rpc("evm_increaseTime", APPEAL_S)
+        anvil.mine()
+        with closing(open_test_database(new_database(tmp_path))) as database:
+            reader, store = (
+                RpcChainReader(anvil.rpc_url, deployment),
+                FolderArtifactStore(driver.artifacts, 1 << 20),
+            )
+            Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
+            assert RetentionService(database, store, SystemClock(), 0).sweep() == [refused.adapter_digest]
+            case = BundleCase(
+                driver, tmp_path, b"".join(EvidenceService(database, store, deployment).bundle(task))
+            )
+        (tmp_path / "deployment.json").write_bytes(deployment.to_json())
+        (tmp_path / "signers").write_text(COUNCIL_LINE)
+        code, output = case.verify(case.bundle)
+    assert code == 0, output
+    assert evidence.artifact_name(refused.adapter_digest) not in case.files

@@ -33,7 +33,7 @@ from contracts.protocol.events import Approved
 from contracts.protocol.governance_actions import CreateTask, Pause, VoidRound
 from contracts.protocol.signatures import derive_address
 from tests.chain.anvil import RICH_KEYS, running_anvil
-from tests.chain.driver import COUNCIL_LINE, ChainDriver, RoundScript
+from tests.chain.driver import APPEAL_S, COUNCIL_LINE, ChainDriver, RoundScript
 from tests.chain.mutations import with_events
 from tests.chain.provider import InjectedRpcError, Provider, running_provider, tampering_proxy
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
@@ -476,3 +476,14 @@ def test_old_chain_with_pruned_state_is_searched_once(
             assert watcher.status.ok
             assert watcher.status.verified_rounds == 1
             assert 0 < provider.requests_by_method["eth_getLogs"] <= limit
+
+
+def test_a_deleted_refused_proposal_raises_no_alert(driver: ChainDriver) -> None:
+    number = driver.open_round(TASK)
+    driver.play(TASK, number, RoundScript(harmful=frozenset(driver.view(TASK, number).proposers[:1])))
+    (refused,) = (each for each in driver.view(TASK, number).proposals if not each.accepted)
+    driver.rpc("evm_increaseTime", APPEAL_S)
+    driver.anvil.mine()
+    driver.path(refused.adapter_digest).unlink()
+    assert check(driver) == []
+    assert [each.result for each in signed()] == ["ok", "ok"]
