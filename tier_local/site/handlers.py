@@ -39,7 +39,7 @@ from tier_local.site.policy.resources import require_gpu_permission, select_perm
 from tier_local.site.records import RecordCache
 from tier_local.site.secure_aggregation import PendingResult
 from tier_local.site.settings import SiteFile
-from tier_local.site.statistics import select_countable
+from tier_local.site.statistics import bin_records
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.weights import require_first_parent, require_known_weights
@@ -149,7 +149,7 @@ class _Handlers:
         )
         update = trainer.compute_gradient(self.cache) if training.gradient_averaging else trainer.train()
         if model.learner is not None:
-            self._log_errors(model.learner.pop_errors())
+            permit.site.log_skipped(model.learner.pop_errors())
         if is_swarm:
             swarm = self._join_swarm(request, adapters)
             return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
@@ -167,7 +167,7 @@ class _Handlers:
         sums = permit.mechanism.vote(
             model.kind, model.learner, adapters.distinct, records.selection, progress
         )
-        self._log_errors(model.learner.pop_errors())
+        permit.site.log_skipped(model.learner.pop_errors())
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
         vote = results.Vote(
             {
@@ -180,15 +180,9 @@ class _Handlers:
     def _count(self) -> results.Counts:
         kind = load_task_kind(self.permit.site, self.permit.spec)
         records, boundary = self.permit.records(kind, RecordCache()), ErrorBoundary()
-        countable = select_countable(kind, records.selection, boundary)
-        self._log_errors(boundary.pop_causes())
-        return results.Counts(self.permit.mechanism.count(kind, countable))
-
-    def _log_errors(self, causes: Mapping[str, int]) -> None:
-        for cause, count in causes.items():
-            self.permit.site.log_locally(
-                f"skipped the records that cause this error: {cause} ({count} times)"
-            )
+        binned = bin_records(kind, records.selection, boundary)
+        self.permit.site.log_skipped(boundary.pop_causes())
+        return results.Counts(self.permit.mechanism.count(kind.list_bins(), binned))
 
     def _aggregate(self, request: Aggregate) -> results.Average:
         swarm = self._join_swarm(request, self._load_adapters(request))

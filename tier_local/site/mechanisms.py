@@ -33,7 +33,8 @@ from tier_local.site.policy.schema import Policy
 from tier_local.site.records import Dataset, Part, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
 from tier_local.site.scope import Scope
-from tier_local.site.statistics import compute_private_statistics, compute_statistics
+from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.label_offsets import compute_offsets, draw_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
 from tier_local.training.task_model import AnyExample, ProgressCallback
@@ -100,7 +101,7 @@ class Mechanism(ABC):
         """Return each adapter's summed losses on the held-out records. The parent must come first."""
 
     @abstractmethod
-    def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
+    def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
         """Count the records by label and by feature."""
 
     @property
@@ -175,12 +176,14 @@ class _Plain(Mechanism):
             return dict.fromkeys(adapters, StratumSums.zeros(len(self._strata)))
         # From the vote's own groups. The training records' counts could be read from the losses, and would
         # show the label of each patient who joins or withdraws.
-        adjusted = with_offsets(examples, compute_offsets(kind, examples))
+        boundary = ErrorBoundary()
+        adjusted = with_offsets(examples, compute_offsets(kind, examples, boundary=boundary))
+        self._scope.site.log_skipped(boundary.pop_causes())
         return learner.evaluate(adapters, adjusted, progress, selection.is_pooled)
 
-    def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
+    def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
         min_records = self._scope.require_policy().min_group_records
-        return compute_statistics(kind, self._strata, selection, min_records)
+        return compute_statistics(bins, self._strata, binned, min_records)
 
 
 @dataclass(frozen=True)
@@ -274,8 +277,8 @@ class _Private(Mechanism):
             for name, total in zip(adapters, sums_A, strict=True)
         }
 
-    def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
-        return compute_private_statistics(kind, self._strata, selection, self._settings)
+    def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
+        return compute_private_statistics(bins, self._strata, binned, self._settings)
 
     @property
     def _cost(self) -> int:

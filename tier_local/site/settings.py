@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
@@ -48,7 +49,7 @@ class SiteFile(BaseModel):
     is_simulated: bool = False
     """Whether the whole network runs on this machine. The site's key then follows from its name."""
     log_trainer_output: bool = False
-    """Whether the site's log gets the last output of a plugin's failed trainer, which may quote records."""
+    """Whether the site's log gets a plugin's errors and its trainer's output, which may quote records."""
     policy_file: Path
     state_folder: Path
     """Holds the egress log, the consent ledger, the checkpoints and the local log."""
@@ -138,6 +139,11 @@ class SiteFile(BaseModel):
         stamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         with os.fdopen(descriptor, "a") as file:
             file.write(f"{stamp} {message}".replace("\n", " ").rstrip() + "\n")
+
+    def log_skipped(self, causes: Mapping[str, int]) -> None:
+        """Log how often an `ErrorBoundary` has caught each error."""
+        for cause, count in causes.items():
+            self.log_locally(f"skipped the records that cause this error: {cause} ({count} times)")
 
 
 def load_site_file(site: str) -> SiteFile:

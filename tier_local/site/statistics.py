@@ -3,6 +3,7 @@
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
@@ -16,22 +17,43 @@ from tier_local.site.records import Selection
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.task_model import AnyExample
 
+BinNames = Mapping[str, Sequence[str]]
+"""The names of each feature's bins."""
 
-def select_countable(kind: AnyKind, selection: Selection, boundary: ErrorBoundary) -> Selection:
-    """Leave out the records for which the kind fails to assign bins."""
-    bins = kind.list_bins()
 
-    def is_countable(example: AnyExample) -> bool:
-        return boundary.attempt("counting", partial(_find_cells, kind, bins, example)) is not None
+@dataclass(frozen=True)
+class BinnedRecord:
+    """A record with all that is counted about it, so that counting runs none of the kind's code.
 
-    training, heldout, test = (
-        part.filter(list(map(is_countable, part.examples))) for part in selection.parts
-    )
-    return Selection(training, heldout, test=test)
+    Attributes:
+        record: The record.
+        is_heldout: Whether it is a held-out one.
+        bins: The name of its bin, by feature.
+    """
+
+    record: Record
+    is_heldout: bool
+    bins: Mapping[str, str]
+
+
+def bin_records(kind: AnyKind, selection: Selection, boundary: ErrorBoundary) -> list[BinnedRecord]:
+    """Assign every record to its bins, and leave out those for which the kind fails."""
+    names = kind.list_bins()
+
+    def assign(example: AnyExample) -> dict[str, str]:
+        indices = zip(names, kind.assign_bins(example), strict=True)
+        return {feature: names[feature][index] for feature, index in indices}
+
+    return [
+        BinnedRecord(record, part is selection.heldout, bins)
+        for part in selection.parts
+        for record, example in zip(part.records, part.examples, strict=True)
+        if (bins := boundary.attempt("counting", partial(assign, example))) is not None
+    ]
 
 
 def compute_statistics(
-    kind: AnyKind, strata: Sequence[str], selection: Selection, min_cell_size: int
+    bins: BinNames, strata: Sequence[str], binned: Sequence[BinnedRecord], min_cell_size: int
 ) -> DatasetStatistics:
     """Count a site's usable records by label and by each feature's bins.
 
@@ -39,9 +61,9 @@ def compute_statistics(
     are no means or extremes, which a single record can dominate.
 
     Args:
-        kind: Defines the bins, from the task alone.
+        bins: The kind's bins, which follow from the task alone.
         strata: The names of the task's labels or strata.
-        selection: All parts of the data set.
+        binned: The records of all parts of the data set.
         min_cell_size: A cell with fewer patients is reported as 0.
     """
 
@@ -53,50 +75,38 @@ def compute_statistics(
         limit = by_patient[-min_cell_size]
         return round_down_count(sum(min(each, limit) for each in by_patient), min_cell_size)
 
-    patients = round_down_count(len({record.patient for record in selection.records} - {None}), min_cell_size)
-    return _count_cells(kind, strata, selection, count).model_copy(update={"patients": patients})
+    patients = round_down_count(len({each.record.patient for each in binned} - {None}), min_cell_size)
+    return _count_cells(bins, strata, binned, count).model_copy(update={"patients": patients})
 
 
 def compute_private_statistics(
-    kind: AnyKind, strata: Sequence[str], selection: Selection, settings: DifferentialPrivacy
+    bins: BinNames, strata: Sequence[str], binned: Sequence[BinnedRecord], settings: DifferentialPrivacy
 ) -> DatasetStatistics:
     """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise."""
-    records = selection.records
-    chosen = {index for (index,) in sample_patients(group_by_unit(records, settings.unit), 1.0, 1)}
-    is_chosen = (index in chosen for index in range(len(records)))
+    patients = group_by_unit([each.record for each in binned], settings.unit)
+    sample = [binned[index] for (index,) in sample_patients(patients, 1.0, 1)]
     # A record adds 1 to the total, to the held-out total, to its label, and to one bin of each feature.
-    std = settings.statistics_noise_multiplier * math.sqrt(3 + min(len(kind.list_bins()), MAX_FEATURES))
-    training, heldout, test = (
-        part.filter(list(islice(is_chosen, len(part.records)))) for part in selection.parts
-    )
-    sample = Selection(training, heldout, test=test)
+    std = settings.statistics_noise_multiplier * math.sqrt(3 + min(len(bins), MAX_FEATURES))
     counts = _count_cells(
-        kind, strata, sample, lambda cell: max(0, round(len(cell) + sample_gaussian(1, std)[0]))
+        bins, strata, sample, lambda cell: max(0, round(len(cell) + sample_gaussian(1, std)[0]))
     )
     return counts.model_copy(update={"patients": counts.records if settings.unit == "patient" else 0})
 
 
-def _find_cells(
-    kind: AnyKind, bins: Mapping[str, Sequence[str]], example: AnyExample
-) -> list[tuple[str, str]]:
-    indices = zip(bins, kind.assign_bins(example), strict=True)
-    return [(feature, bins[feature][index]) for feature, index in indices]
-
-
 def _count_cells(
-    kind: AnyKind, strata: Sequence[str], selection: Selection, count: Callable[[Sequence[Record]], int]
+    bins: BinNames,
+    strata: Sequence[str],
+    binned: Sequence[BinnedRecord],
+    count: Callable[[Sequence[Record]], int],
 ) -> DatasetStatistics:
-    records, bins = selection.records, kind.list_bins()
     cells: defaultdict[tuple[str | None, str], list[Record]] = defaultdict(list)
-    examples = (example for part in selection.parts for example in part.examples)
-    for record, example in zip(records, examples, strict=True):
-        cells[None, strata[example.stratum]].append(record)
-        for cell in _find_cells(kind, bins, example):
-            cells[cell].append(record)
+    for each in binned:
+        for cell in ((None, strata[each.record.stratum]), *each.bins.items()):
+            cells[cell].append(each.record)
     return DatasetStatistics(
         sites=1,
-        records=count(records),
-        heldout_records=count(selection.heldout.records),
+        records=count([each.record for each in binned]),
+        heldout_records=count([each.record for each in binned if each.is_heldout]),
         patients=0,
         labels={name: count(cells[None, name]) for name in strata if len(strata) > 1},
         features={

@@ -20,6 +20,7 @@ from tier_local.site.permit import Permit, PermittedRecords
 from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import Dataset
 from tier_local.site.results import Update
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.label_offsets import compute_offsets
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS
@@ -119,7 +120,9 @@ class Trainer:
         spec, site, steps, kind = self._spec, self._site, self._steps, self._model.kind
         plugin = find_plugin(spec, site.model_cache)
         assert plugin is not None
-        offsets = compute_offsets(kind, self._dataset.examples, mask=True)
+        boundary = ErrorBoundary()
+        offsets = compute_offsets(kind, self._dataset.examples, mask=True, boundary=boundary)
+        site.log_skipped(boundary.pop_causes())
         context = TrainingContext(
             task=json.loads(spec.canonical_bytes()),
             args=spec.training.trainer_args,

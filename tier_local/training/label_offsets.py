@@ -19,6 +19,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares
 from tier_local.errors import InvalidInputError
 from tier_local.privacy.noise import Patients, sample_gaussian, sample_patients
+from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.task_model import AnyExample, ExampleT, ModelLoader
 
 if TYPE_CHECKING:
@@ -30,7 +31,11 @@ _PSEUDOCOUNT = 0.5
 
 
 def compute_offsets(
-    kind: ModelLoader[Any], examples: Sequence[AnyExample], *, mask: bool = False
+    kind: ModelLoader[Any],
+    examples: Sequence[AnyExample],
+    *,
+    mask: bool = False,
+    boundary: ErrorBoundary | None = None,
 ) -> NDArray[np.float64] | None:
     """Return the log of each label's observed over its expected count, `(S,)`; None if there are no labels.
 
@@ -41,8 +46,9 @@ def compute_offsets(
         examples: A site's examples.
         mask: Leave absent labels out of the softmax, as training must: Adam scales up the smallest gradient.
             Otherwise they become unlikely but stay possible, so a new patient with one has a finite loss.
+        boundary: Leaves out the examples whose labels the kind fails to count. Default: raise its error.
     """
-    if (counts_S := kind.count_labels(examples)) is None:
+    if (counts_S := _count_labels(kind, examples, boundary or ErrorBoundary(is_strict=True))) is None:
         return None
     if (shares := get_label_shares(kind.data)) is None:
         expected_S = np.where(counts_S > 0, counts_S, counts_S.mean())
@@ -50,6 +56,19 @@ def compute_offsets(
         expected_S = counts_S.sum() * np.array(shares)
     offsets_S = np.log((counts_S + _PSEUDOCOUNT) / (expected_S + _PSEUDOCOUNT))
     return np.where(mask & (counts_S == 0), MASKED, offsets_S)
+
+
+def _count_labels(
+    kind: ModelLoader[Any], examples: Sequence[AnyExample], boundary: ErrorBoundary
+) -> NDArray[np.int64] | None:
+    # In a list, because the kind may return None too.
+    if result := boundary.attempt("counting labels", lambda: [kind.count_labels(examples)]):
+        return result[0]
+    if not (middle := len(examples) // 2):
+        return None
+    halves = (_count_labels(kind, half, boundary) for half in (examples[:middle], examples[middle:]))
+    counted = [each for each in halves if each is not None]
+    return np.sum(counted, axis=0) if counted else None
 
 
 def draw_offsets(

@@ -503,7 +503,8 @@ class Learner:
         self._weights_S = compute_training_weights(strata_B, self._spec.data.loss_weights)
         # Through exact counts, one patient would change all others' gradients, which ε does not cover.
         if self._spec.privacy is None and all(each.label_offsets is None for each in examples):
-            examples = with_offsets(examples, compute_offsets(self._kind, examples, mask=True))
+            offsets_S = compute_offsets(self._kind, examples, mask=True, boundary=self._boundary)
+            examples = with_offsets(examples, offsets_S)
         return self.model.prepare_training(examples, needed, round_steps * self._spec.training.batch_size)
 
     def _load(self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None) -> TaskModel[Any]:

@@ -20,7 +20,8 @@ from tests.support.one_hospital import WORD, make_site, run_request
 from tests.support.replies import decode_failure, decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.errors import PolicyRefusalError
-from tier_local.kinds.module import ModuleKind, ModuleModel
+from tier_local.kinds import load_kind
+from tier_local.kinds.module import Classifier, ModuleKind, ModuleModel
 from tier_local.kinds.tabular import TabularClassification
 from tier_local.models import model_cache
 from tier_local.rules import Rule
@@ -28,6 +29,9 @@ from tier_local.site import mechanisms
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.egress import read_rows
 from tier_local.site.workers.settings import WorkerSettings
+from tier_local.tasks.check import check_data
+from tier_local.training.error_boundary import ErrorBoundary
+from tier_local.training.label_offsets import compute_offsets
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 JOBS: tuple[JobKind, ...] = ("train", "evaluate", "statistics")
@@ -72,6 +76,7 @@ def fail(patch: pytest.MonkeyPatch, stage: str, error: type[BaseException], age:
     owner, name, find_ages = {
         "encoding": (ModuleKind, "encode_record", lambda record: [record.fields["age"]]),
         "model": (ModuleModel, "_forward", lambda batch: np.concatenate([each.inputs for each in batch])),
+        "labels": (Classifier, "count_labels", lambda batch: np.concatenate([each.inputs for each in batch])),
         "bins": (TabularClassification, "assign_bins", lambda example: example.inputs),
     }[stage]
     original = getattr(owner, name)
@@ -96,6 +101,36 @@ def test_an_error_in_a_record_is_reported_only_locally(
         decode_success(site.request(task, kind))
         assert read_log(site).count(error.__name__) > before
     assert "a diagnosis" not in read_log(site)
+
+
+def test_a_record_that_fails_only_the_second_time_fails_no_count(
+    task: DraftedTask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site, seen, assign = join(tmp_path, task), set(), TabularClassification.assign_bins
+
+    def assign_once(self: Any, example: Any) -> Any:
+        assert example not in seen
+        seen.add(example)
+        return assign(self, example)
+
+    monkeypatch.setattr(TabularClassification, "assign_bins", assign_once)
+    decode_success(site.request(task, "statistics"))
+    assert seen
+
+
+def test_a_label_that_cannot_be_counted_fails_no_job(
+    task: DraftedTask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site, kind = join(tmp_path, task), load_kind(task.spec.data, None)
+    rows = [row | {"age": AGE} if at % 3 == 0 else row for at, row in enumerate(make_table(30))]
+    examples = kind.encode(check_data(kind, rows).records).examples
+    expected = compute_offsets(kind, [each for each in examples if AGE not in each.inputs])
+    fail(monkeypatch, "labels", TypeError)
+    np.testing.assert_array_equal(compute_offsets(kind, examples, boundary=ErrorBoundary()), expected)
+    for job in JOBS:
+        decode_success(site.request(task, job))
+    # With noise, the kind counts no labels.
+    assert read_log(site).count("TypeError") == (0 if task.spec.privacy else 2)
 
 
 def test_a_failing_patient_counts_as_zero_in_a_private_vote(
