@@ -53,7 +53,7 @@ class Site(BaseModel):
     policy_digest: Digest | None = None
     """The policy digest that the network approves for this hospital. The policy file must match it."""
     log_trainer_output: bool = False
-    """Whether the site's log gets the last output of a plugin's failed trainer, which may quote records."""
+    """Whether the site's log gets a plugin's errors and its trainer's output, which may quote records."""
 
     @model_validator(mode="after")
     def _a_policy_has_a_log(self) -> Self:

@@ -437,7 +437,8 @@ class Run:
     @cached_property
     def _kind(self) -> AnyKind:
         spec, cache = self.spec, self.model_cache
-        return load_kind(spec.data, find_base_model(spec.base_model, cache), find_kind_plugin(spec, cache))
+        folder, plugin = find_base_model(spec.base_model, cache), find_kind_plugin(spec, cache)
+        return load_kind(spec.data, folder, plugin, show_plugin_messages=True)
 
     @cached_property
     def _model(self) -> TaskModel[Any]:

@@ -35,7 +35,7 @@ from tier_local.data.records import (
     hash_record_lines,
     is_plain_patient_id,
 )
-from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
 from tier_local.hospital.datasets import DatasetProtection
 from tier_local.plugins import store as plugins
@@ -539,7 +539,12 @@ class Hospital:
             atomic_writer(run.folder / EXPORT_FILE, is_private=True) as file,
             zipfile.ZipFile(file, "w") as archive,
         ):
-            for path in sorted(run.export(out, adapter=adapter, merged=merged).rglob("*")):
+            try:
+                exported = run.export(out, adapter=adapter, merged=merged)
+            except PluginError:
+                # More roles may read a job's error than may download the weights that the plugin got.
+                raise PluginError("the plugin's export failed; `collegium export` shows why") from None
+            for path in sorted(exported.rglob("*")):
                 archive.write(path, path.relative_to(out))
 
     def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:

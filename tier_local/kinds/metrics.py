@@ -11,6 +11,9 @@ from statistics import fmean
 import torch
 from torch import Tensor
 
+METRIC_NAMES = ("accuracy", "auroc", "auprc", "f1", "precision", "recall", "rmse", "mae", "mard")
+"""The metrics that a `ModuleKind` can take from this module."""
+
 
 def compute_classification_metrics(logits_NC: Tensor, targets_N: Tensor) -> dict[str, float]:
     """Return accuracy, AUROC, AUPRC (average precision) and F1.

@@ -24,7 +24,9 @@ BUILTIN_KINDS: Mapping[str, str] = {
 }
 
 
-def load_kind(data: Data, model_folder: Path | None, plugin: Plugin | None = None) -> AnyKind:
+def load_kind(
+    data: Data, model_folder: Path | None, plugin: Plugin | None = None, *, show_plugin_messages: bool = False
+) -> AnyKind:
     """Set up the kind that a task's data section names, without loading the model's weights.
 
     A plugin's kind runs in a sandboxed process, which lasts as long as the result or one of its models.
@@ -33,6 +35,8 @@ def load_kind(data: Data, model_folder: Path | None, plugin: Plugin | None = Non
         data: The `data` section of the task spec.
         model_folder: The folder of the task's base model, if it has one.
         plugin: The task's plugin, if it has one.
+        show_plugin_messages: Let errors have the plugin's own text, which may quote records. Only for a
+            user who has supplied the records, never for a hospital's logs or API.
 
     Raises:
         InvalidInputError: The kind is unknown, or does not fit the task or its model.
@@ -40,7 +44,7 @@ def load_kind(data: Data, model_folder: Path | None, plugin: Plugin | None = Non
     if isinstance(data, ModuleData) and plugin and data.kind in plugin.wheel.kinds and not plugin.is_own:
         from tier_local.kinds.sandboxed.kind import SandboxedKind
 
-        return SandboxedKind(data, model_folder, plugin)
+        return SandboxedKind(data, model_folder, plugin, shows_messages=show_plugin_messages)
     create: Callable[..., AnyKind] = import_kind(data.kind, plugin)
     return create(data, model_folder)
 

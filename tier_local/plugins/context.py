@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class TrainerError(Exception):
-    """A trainer cannot do its work. The site logs the message, so it must not quote a record."""
+    """A trainer cannot do its work. A simulation shows the message; a hospital discards it."""
 
 
 @dataclass(frozen=True)

@@ -18,9 +18,10 @@ import numpy as np
 from collegium.system.processes import ProcessTree, kill_group
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
+from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from contracts.task.training import PLACEHOLDER
-from tier_local.errors import JobFailedError, PolicyRefusalError
+from tier_local.errors import InnerRoundError, JobFailedError, PolicyRefusalError
 from tier_local.plugins.context import TrainerError, TrainingContext
 from tier_local.plugins.process import start_isolated
 from tier_local.plugins.store import Plugin
@@ -29,6 +30,7 @@ from tier_local.training.task_model import ModelLoader
 
 _POLL_SECONDS = 0.1
 _SHOWN_OUTPUT_BYTES = 3000
+_WITHHELD = "the cause could quote a record, so only `collegium simulate` shows it"
 
 
 def run_trainer(
@@ -50,12 +52,13 @@ def run_trainer(
         context: The trainer's input. Its `args` are filled in, and its `folder` must be empty and private.
         progress: Called ten times a second with the steps done. If it raises, the trainer is killed.
         gpu_memory_fraction: The policy's limit.
-        show_output: Add the end of the trainer's output, which may quote records, to an error.
+        show_output: Let an error have the trainer's message and the end of its output, and describe the
+            tensors that it returned. All of these may quote records.
 
     Raises:
-        JobFailedError: The trainer failed, or took more steps than it has learning rates.
+        JobFailedError: The trainer failed, or took more steps than it has learning rates. Or its tensors are
+            not finite, or do not have the task's names and shapes.
         PolicyRefusalError: It ran out of memory.
-        ProtocolError: The result's tensors are not finite, or do not have the task's names and shapes.
     """
     # Imported late, so that refusals do not wait for it.
     import torch
@@ -67,11 +70,15 @@ def run_trainer(
     parent = converter.to_state_dict(context.parent) if converter else context.parent
     request = _write_inputs(context, parent) | vars(entry) | {"gpu_memory_fraction": gpu_memory_fraction}
     tensors = _run_process(plugin, context, request, progress, show_output)
-    if converter is not None:
-        tensors = converter.from_state_dict(tensors)
-    if spec.aggregation.space == "updates":
-        tensors = match_parent_rank(context.parent, tensors)
-    spec.manifest.check(tensors)
+    try:
+        if converter is not None:
+            tensors = converter.from_state_dict(tensors)
+        if spec.aggregation.space == "updates":
+            tensors = match_parent_rank(context.parent, tensors)
+        spec.manifest.check(tensors)
+    except (ProtocolError, InnerRoundError) as error:
+        cause = error if show_output else _WITHHELD
+        raise JobFailedError(f"the trainer {spec.training.trainer} gave unusable tensors: {cause}") from None
     return tensors
 
 
@@ -154,7 +161,7 @@ def _run_process(
             pass_fds=(events.fileno(), result.fileno()),
         )
         try:
-            names = _follow(process, events, len(context.learning_rates), progress)
+            names = _follow(process, events, len(context.learning_rates), progress, show_output)
         except TrainerError as error:
             output.seek(max(0, output.seek(0, os.SEEK_END) - _SHOWN_OUTPUT_BYTES))
             text = output.read().decode(errors="replace").replace(f"{plugin.folder}/", "").strip()
@@ -167,7 +174,11 @@ def _run_process(
 
 
 def _follow(
-    process: "subprocess.Popen[bytes]", events: IO[bytes], max_steps: int, progress: Callable[[int], None]
+    process: "subprocess.Popen[bytes]",
+    events: IO[bytes],
+    max_steps: int,
+    progress: Callable[[int], None],
+    show_output: bool,
 ) -> Sequence[str]:
     """Report the trainer's progress until it has a result, and return the names of that result's tensors."""
     offset = done = 0
@@ -187,7 +198,7 @@ def _follow(
                 case ["out_of_memory", "gpu" | "memory" as rule]:
                     raise PolicyRefusalError(Rule(rule), "the trainer reached its memory limit")
                 case ["failure", str(message)]:
-                    raise TrainerError(sanitize_excerpt(message))
+                    raise TrainerError(sanitize_excerpt(message) if show_output else _WITHHELD)
                 case ["result", [*names]]:
                     progress(max_steps)
                     return names

@@ -156,7 +156,8 @@ def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
     # initialized.
     import tier_local.training.learner  # noqa: F401
 
-    return load_kind(spec.data, folder, find_kind_plugin(spec, site.model_cache))
+    plugin = find_kind_plugin(spec, site.model_cache)
+    return load_kind(spec.data, folder, plugin, show_plugin_messages=site.log_trainer_output)
 
 
 def select_workers(site: SiteFile, spec: TaskSpec, job_kind: JobKind) -> WorkerPlan | None:

@@ -216,7 +216,8 @@ class Task:
 
     def _load_kind(self, plugin: Plugin | None) -> AnyKind:
         spec = self._spec_without_noise
-        kind = load_kind(spec.data, models.find(self._base_model, self.model_cache), plugin)
+        folder = models.find(self._base_model, self.model_cache)
+        kind = load_kind(spec.data, folder, plugin, show_plugin_messages=True)
         kind.require_fits(spec)
         return kind
 

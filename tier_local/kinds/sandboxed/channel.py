@@ -25,6 +25,9 @@ from tier_local.plugins.store import Plugin
 _TIMEOUT_S = 600
 """For one record or batch, or for loading the model."""
 _MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError)
+_SEE_NO_RECORD = ("describe", "require_fits", "describe_model", "create_initial_adapter", "synthesize")
+"""The methods that get neither a record nor trained weights."""
+_READ_A_RECORD = ("prepare", "fill_target", "parse")
 T = TypeVar("T")
 
 
@@ -38,9 +41,13 @@ class KindChannel:
         plugin: The task's plugin.
         data: The `data` section of the task spec.
         model_folder: The folder of the task's base model, if it has one.
+        shows_messages: Pass the plugin's own messages on even after its process has got a record.
     """
 
-    def __init__(self, plugin: Plugin, data: ModuleData, model_folder: Path | None) -> None:
+    def __init__(
+        self, plugin: Plugin, data: ModuleData, model_folder: Path | None, *, shows_messages: bool
+    ) -> None:
+        self._shows_messages, self._has_got_records = shows_messages, False
         self._plugin, self._data, self._model_folder = plugin, data, model_folder and model_folder.resolve()
         self._gpu_index: int | None = None
         self._running: tuple[subprocess.Popen[bytes], socket.socket] | None = None
@@ -69,16 +76,27 @@ class KindChannel:
         """
         with self._lock:
             response = self._exchange(method, arguments)
+            # Even the type or the line of an error is the plugin's text, and could be any earlier record.
+            is_withheld = self._has_got_records and not self._shows_messages
         match response:
             case ["result", result]:
                 try:
                     return validate(result)
                 except _MALFORMED:
                     pass
-            case ["rejected", str(message)]:
+            case ["rejected", str(message)] if method in _READ_A_RECORD:
+                if is_withheld:
+                    raise InvalidRecordError(
+                        "the record", f"the kind {self._data.kind} rejects it; `collegium check` shows why"
+                    )
                 where, _, reason = _clean(message).partition(": ")
                 raise InvalidRecordError(where, reason)
-            case ["failure", str(message)]:
+            case ["failure" | "rejected", str(message)]:
+                if is_withheld:
+                    raise PluginError(
+                        f"the kind {self._data.kind} failed in `{method}`; its message could quote a "
+                        "record, so only `collegium check` and `collegium simulate` show it"
+                    )
                 raise PluginError(_clean(message))
             case ["out_of_memory", "gpu" | "memory" as device]:
                 raise torch.OutOfMemoryError if device == "gpu" else MemoryError
@@ -87,8 +105,9 @@ class KindChannel:
     def _exchange(self, method: str, arguments: object) -> Any:
         if self._running is None or self._running[0].poll() is not None:
             self._stop()
-            self._running = self._start()
+            self._running, self._has_got_records = self._start(), False
         process, connection = self._running
+        self._has_got_records |= method not in _SEE_NO_RECORD
         with self._stopping_on_error(process, method):
             wire.send(connection, [method, arguments])
             return wire.receive(connection)

@@ -6,7 +6,7 @@ Shapes: B examples in a batch.
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Annotated, Any, NoReturn
 
@@ -23,6 +23,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.metrics import METRIC_NAMES
 from tier_local.kinds.module import ArrayExample, Fields, ModuleKind, ModuleModel, collate
 from tier_local.kinds.sandboxed.channel import KindChannel
 from tier_local.plugins.store import Plugin
@@ -44,9 +45,12 @@ class SandboxedKind(ModuleKind[Any]):
     Files are read here, so the plugin gets only the task's columns, and never a patient's identifier.
     """
 
-    def __init__(self, data: ModuleData, model_folder: Path | None, plugin: Plugin) -> None:
+    def __init__(
+        self, data: ModuleData, model_folder: Path | None, plugin: Plugin, *, shows_messages: bool
+    ) -> None:
         self.data, self.model_folder = data, model_folder
-        self._channel = KindChannel(plugin, data, model_folder)
+        self._plugin, self._shows_messages = plugin, shows_messages
+        self._channel = KindChannel(plugin, data, model_folder, shows_messages=shows_messages)
         # Asked once, before the plugin has seen a record, because statistics publish the bins' names.
         description = self._channel.call("describe", _Description.model_validate)
         self._bins = description.bins
@@ -99,10 +103,13 @@ class SandboxedKind(ModuleKind[Any]):
         return self._channel.call("count_labels", validate, examples=examples)
 
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
-        """Return the kind's metrics for a test set."""
+        """Return the kind's metrics for a test set. One whose name could quote a record gets a number."""
         arrays = {"outputs": outputs.numpy(), "targets": targets.numpy()}
         metrics = self._channel.call("metrics", _METRICS.validate_python, **arrays)
-        return {sanitize_line(name): value for name, value in metrics.items()}
+        return {
+            sanitize_line(name) if self._may_show(name) else f"metric_{number}": value
+            for number, (name, value) in enumerate(metrics.items(), 1)
+        }
 
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
         """Return the columns of `collegium predict` for one example."""
@@ -139,6 +146,15 @@ class SandboxedKind(ModuleKind[Any]):
     def nll(self, outputs: Tensor, targets: Tensor) -> NoReturn:
         """Not available: the model computes its losses in the sandbox."""
         raise NotImplementedError
+
+    def _may_show(self, metric: str) -> bool:
+        """Return whether a metric's name was written before any record was seen, except for a final label."""
+        stems = (metric.removesuffix(label) for label in ("", *(self.data.labels or ())))
+        return self._shows_messages or metric in METRIC_NAMES or any(each in self._source for each in stems)
+
+    @cached_property
+    def _source(self) -> str:
+        return "".join(each.read_text(errors="replace") for each in self._plugin.code_folder.rglob("*.py"))
 
     def _parse_columns(self, text: Any) -> Fields:
         fields = _parse_object(text)

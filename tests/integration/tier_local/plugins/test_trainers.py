@@ -1,5 +1,6 @@
 """Trainers in their own environments and sandboxes. Some tests install packages from pip's index."""
 
+import json
 import os
 import subprocess
 import tomllib
@@ -100,11 +101,19 @@ def test_a_failure_is_explained_only_locally_and_quotes_no_record(
     tmp_path: Path, code: str, cause: str
 ) -> None:
     network = SimulatedNetwork(tmp_path, [ROWS], wheel=make_script_wheel(SCRIPT + code), trainer="own")
+    is_from_site = cause in ("exit code", "training.steps")
     with pytest.raises(JobFailedError) as failure:
         network.train()
-    assert cause in network.read_log()
+    assert (cause in network.read_log()) == is_from_site
     assert cause not in str(failure.value)
     assert '"age"' not in network.read_log()
+
+    settings = json.loads(network.file.read_text())
+    settings["sites"][0]["log_trainer_output"] = True
+    network.file.write_text(json.dumps(settings))
+    with pytest.raises(JobFailedError):
+        network.train(round_number=2)
+    assert cause in network.read_log()
 
 
 def test_the_kill_switch_ends_a_trainer_and_its_children(

@@ -17,15 +17,16 @@ from tests.support.kind_data import write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.local_policies import with_privacy
 from tests.support.node_settings import set_settings
-from tests.support.plugins import make_kind_wheel
+from tests.support.plugins import make_kind_wheel, make_wheel
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
 from tier_local.data.records import Record
 from tier_local.errors import InnerRoundError, InvalidInputError, PluginError
 from tier_local.hospital.operations import Hospital
+from tier_local.kinds import load_kind
 from tier_local.kinds.base import ExportOptions
 from tier_local.messages import is_failure
-from tier_local.plugins.store import install_plugin
+from tier_local.plugins.store import find_kind_plugin, install_plugin
 from tier_local.tasks.task import Task
 from tier_local.training import dp_sgd
 from tier_local.training.error_boundary import ErrorBoundary
@@ -230,3 +231,67 @@ if os.path.exists({str(armed := tmp_path / "armed")!r}):
         network.train()
     assert "a remembered record" in network.read_log()
     assert "remembered" not in str(failure.value)
+
+
+QUOTING = """
+from collegium import InvalidInputError
+from collegium.plugin import Classifier, InvalidRecordError
+from torch import nn
+
+class Kind(Classifier):
+    def parse(self, fields):
+        if fields["x"] > 100:
+            Kind.seen = f"value {fields['x']}"
+        if fields["x"] == 101:
+            raise InvalidRecordError(Kind.seen, Kind.seen)
+        if fields["x"] == 102:
+            raise type(Kind.seen, (Exception,), {})
+        return [float(fields["x"])], self.parse_label(fields)
+
+    def build_model(self):
+        return nn.Linear(1, 2)
+
+    def forward(self, model, inputs):
+        if (inputs == 103).any():
+            raise InvalidInputError(Kind.seen)
+        return model(inputs)
+
+    def metrics(self, outputs, targets):
+        return {"auroc": 1, "own": 1, f"own_{self.labels[0]}": 1, Kind.seen: 1}
+"""
+QUOTED = [{"patient_id": f"Q{n}", "x": 101 + n % 3, "label": "no"} for n in range(9)]
+
+
+def test_only_the_owner_of_the_data_sees_a_kinds_messages_about_records(tmp_path: Path) -> None:
+    rows = [{"x": row["x"], "label": row["label"]} for row in (*ROWS[::10], *QUOTED)]
+    network = SimulatedNetwork(tmp_path, [rows], DRAFT, make_kind_wheel(QUOTING))
+    network.train()
+    assert "skipped 6 records" in network.read_log()
+    assert "`backward`" in network.read_log()
+    assert "value 10" not in network.read_log()
+
+    site, task = Site(tmp_path / "site"), Task.load(tmp_path / "task.json", tmp_path / "models")
+    site.hospital.approve_plugin(network.spec.plugin, make_kind_wheel(QUOTING), len)
+    file = write_rows(tmp_path / "upload.jsonl", [*ROWS[::10], *QUOTED])
+    report = site.hospital.check_dataset(network.spec, file, (), len, register=None)
+    assert sum(each["records"] for each in report["rejected"]) == 6
+    assert "value 10" not in str(report)
+    assert "value 101" in str(task.check(file))
+
+
+def test_a_metrics_name_quotes_no_record(tmp_path: Path) -> None:
+    task = create_task(tmp_path, QUOTING)
+    kind = load_kind(task.spec.data, None, find_kind_plugin(task.spec, tmp_path))
+    encode(kind, 104)
+    assert list(kind.metrics(torch.ones(2, 2), torch.ones(2))) == ["auroc", "own", "own_no", "metric_4"]
+
+
+@pytest.mark.parametrize("statement", ["raise ImportError(text)", "return {text: 1}"])
+def test_a_trainer_cannot_quote_a_record_in_the_log(tmp_path: Path, statement: str) -> None:
+    wheel = make_wheel(f"def train(context):\n text = str(context.records[0]['age'])\n {statement}")
+    rows = [{"age": 61.625, "label": label} for label in TABLE["data"]["labels"] * 20]
+    network = SimulatedNetwork(tmp_path, [rows], wheel=wheel, trainer="own")
+    with pytest.raises(InnerRoundError) as failure:
+        network.train()
+    assert "the trainer own" in network.read_log()
+    assert "61.625" not in network.read_log() + str(failure.value)
