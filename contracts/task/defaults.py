@@ -31,7 +31,7 @@ _MICRO_BATCH_TOKENS = 1024
 _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 """Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
 _VOTES_PER_ROUND = 3
-"""The vote, a second job if it has more than 16 adapters, and the attestation."""
+"""The vote, which is one job however many networks propose, the attestation, and one for aborted rounds."""
 _SCORE_NOISE = 20
 """With three hospitals, a score's standard deviation is 20 · noise multiplier / patients, in nats."""
 

@@ -32,7 +32,7 @@ class DifferentialPrivacy(SpecModel):
         max_steps: The steps that a hospital takes in all rounds together.
         max_records_per_patient: Records that a step or vote samples of a patient. It affects time, not ε.
         vote_noise_multiplier: The noise of an evaluation job.
-        max_votes: The evaluation jobs that a hospital takes part in. A round usually needs one or two.
+        max_votes: The evaluation jobs that a hospital takes part in. A round needs one or two.
         vote_clip_nats: Limit on each of a patient's loss differences to the parent.
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.

@@ -323,6 +323,10 @@ def _plan_probes(
             probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP)), step / _MIXED_STEP))
         elif not own and step != _MIXED_STEP and spec.privacy is None:
             probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP)), scale=step / _MIXED_STEP))
+    # A second job would spend the votes that a private task's budget keeps for aborted rounds. So a long
+    # update keeps only its mix, whose step exceeds its share of so large a mean. `own` is one more.
+    if spec.privacy is not None and sum(map(len, probes.values())) + 1 > MAX_CONTRIBUTIONS:
+        return {at: each[-1:] for at, each in probes.items()}
     return probes
 
 

@@ -140,11 +140,11 @@ class RoundCheckpoints:
         """Replace the inner round's checkpoint with its trained adapter and metrics."""
         self._write({"metrics": result.metrics, "result_id": result.result_id}, [result.adapter])
 
-    def delete(self) -> None:
-        """Delete the checkpoints of this round, and the expired ones of any task."""
+    def delete(self, *, keeps_round: bool) -> None:
+        """Delete the expired checkpoints of any task, and unless `keeps_round`, those of this round."""
         with self._logging_errors(), suppress(FileNotFoundError), locked_folder(self._root):
             for folder in self._root.iterdir():
-                if folder == self._folder or _has_expired(folder):
+                if (folder == self._folder and not keeps_round) or _has_expired(folder):
                     shutil.rmtree(folder)
 
     def _prune(self) -> None:

@@ -161,8 +161,8 @@ class _Handlers:
         adapters = self._load_adapters(request)
         model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
         assert model.learner is not None
-        # A round's vote begins when its training is over.
-        permit.checkpoints.delete()
+        # A round's training is over. But if the round is aborted, only a replay spares a privacy budget.
+        permit.checkpoints.delete(keeps_round=permit.spec.privacy is not None)
         records = permit.records(model.kind, self.cache.records)
         sums = permit.mechanism.vote(
             model.kind, model.learner, adapters.distinct, records.selection, progress

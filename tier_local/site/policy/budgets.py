@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from contracts.job import JobKind
+from contracts.protocol.settlement import ABORTS_UNTIL_PAUSE
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.errors import PolicyRefusalError
@@ -17,10 +18,8 @@ from tier_local.site.policy.schema import Policy
 DAY_S = 86_400
 MAX_FREE_RETRIES = 3
 """Retries that a charge of steps or of privacy covers. Each takes time, which the server can measure."""
-ATTEMPTS_PER_ROUND = 2
-"""A grant leaves room to repeat each round once, because a round can be aborted."""
-_VOTES_PER_ATTEMPT = 3
-"""The vote on the proposals, the attestation of their aggregate, and one retry."""
+_VOTES_PER_ATTEMPT = 5
+"""Up to four jobs for all probes of 16 proposals, and the attestation of their aggregate."""
 _RESULT_USES: dict[str, JobKind] = {
     "adapter": "train",
     "gradient": "train",
@@ -63,7 +62,9 @@ def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, 
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
     """Return how many updates, votes or statistics a grant of this many rounds permits."""
     per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTES_PER_ATTEMPT, "statistics": 1}
-    return rounds * ATTEMPTS_PER_ROUND * per_attempt[use]
+    # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
+    repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
+    return (rounds + repeats) * per_attempt[use]
 
 
 def require_granted_result(

@@ -196,6 +196,17 @@ def test_the_largest_vote_is_one_job(node: str) -> None:
     assert list(map(len, voter.jobs)) == [16]
 
 
+@pytest.mark.parametrize(("networks", "adapters"), [(4, 8), (8, 16), (9, 10), (16, 16)])
+def test_a_private_vote_is_one_job_even_if_all_other_updates_are_long(networks: int, adapters: int) -> None:
+    voter, start = FakeVoter(node=NODES[0]), PARENT.adapter
+    gains = [0.001, *(at / 100 for at in range(2, networks)), -1]
+    files = [MANIFEST.encode({**start, "layer.a": start["layer.a"] + np.float32(gain)}) for gain in gains]
+    entries = [entry(NODES[at], sha256_digest(data), data) for at, data in enumerate(files)]
+    _, *honest, attacker = voter.scores(entries, SPEC.model_copy(update={"privacy": PRIVACY}))
+    assert list(map(len, voter.jobs)) == [adapters]
+    assert attacker < 0 < min(honest)
+
+
 def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
     digest = sha256_digest(initial := encode(0.1, 0))
     spec = SPEC.model_copy(

@@ -302,7 +302,7 @@ def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
     evaluate(hospital)
 
 
-@pytest.mark.parametrize(("work", "limit"), [(train, 2), (evaluate, 6)])
+@pytest.mark.parametrize(("work", "limit"), [(train, 4), (evaluate, 20)])
 def test_a_server_that_repeats_a_round_is_stopped_by_the_log(
     hospital: Hospital, work: Any, limit: int
 ) -> None:
@@ -330,7 +330,7 @@ def test_a_grant_has_room_for_retries_and_aborted_rounds_but_no_further_round(ho
 
 def test_concurrent_jobs_cannot_exceed_a_grant(hospital: Hospital) -> None:
     hospital.permit(grant={"rounds": 1})
-    *permitted, last = [hospital.begin(hospital.admit()) for _ in range(3)]
+    *permitted, last = [hospital.begin(hospital.admit()) for _ in range(5)]
     for seed, permit in enumerate(permitted):
         permit.release(training_result(seed))
     assert refused_rule(last.release, training_result(9)) is Rule.ROUNDS
