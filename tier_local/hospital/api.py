@@ -5,7 +5,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -26,6 +26,7 @@ from collegium.machine.api.jobs import Operation, ProgressCallback
 from collegium.machine.api.routing import (
     FILE_BODY,
     FILE_RESPONSE,
+    OPTIONAL_FILE_BODY,
     Context,
     ContextDep,
     SmallFile,
@@ -70,7 +71,7 @@ from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.provisioning import hospital as provisioning
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.site.policy.approval import MAX_DAYS, build_grant, count_planned_rounds
+from tier_local.site.policy.approval import MAX_DAYS, plan_grant
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport
 from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Grant, OutsideWeights, Policy
@@ -123,14 +124,20 @@ def _plan_grant(
     ] = None,
 ) -> Grant | None:
     if dataset is not None:
-        rounds = count_planned_rounds(spec) if rounds is None else rounds
-        return build_grant(dataset, rounds, use, days, accept_weights)
+        return plan_grant(spec, dataset, rounds, use, days, accept_weights)
     if (use, rounds, days, accept_weights) != (None, None, None, None):
         raise bad_input("use, rounds, days and accept_weights need a dataset", "no_dataset")
     return None
 
 
+async def _receive_initial_adapter(spec: OfferDep, request: Request) -> AsyncIterator[Path | None]:
+    with tempfile.TemporaryDirectory() as folder:
+        await _save_upload(request, file := Path(folder, "upload"), spec.manifest.file_bytes)
+        yield file if file.stat().st_size else None
+
+
 GrantDep = Annotated[Grant | None, Depends(_plan_grant)]
+InitialAdapterBody = Annotated[Path | None, Depends(_receive_initial_adapter)]
 
 
 class WaiverRequest(BaseModel):
@@ -227,17 +234,22 @@ def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskR
     return hospital.review_task(spec, grant)
 
 
-@policy.put("/v1/tasks/{digest}/approval")
-def approve_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep, context: ContextDep) -> TaskReview:
+@policy.put("/v1/tasks/{digest}/approval", openapi_extra=OPTIONAL_FILE_BODY)
+def approve_task(
+    spec: OfferDep, grant: GrantDep, initial: InitialAdapterBody, hospital: HospitalDep, context: ContextDep
+) -> TaskReview:
     """Grant an offered task some uses of one data set, new or existing. `dataset` is required.
 
     This replaces any earlier approval. A task without differential privacy first needs a waiver. A base
-    model needs `accept_weights`, as does an initial adapter that differs from the recomputed one.
+    model needs `accept_weights`, as does an initial adapter that differs from the recomputed one. With the
+    task's `adapter.safetensors` as the body, the two may differ by rounding.
     """
     if grant is None:
         raise bad_input("name the data set that the task gets: ?dataset=NAME", "no_dataset")
+    if initial is not None:
+        spec.manifest.decode(mmap_file(initial), digest=spec.initial_adapter_digest)
     context.audit(grant.model_dump_json())
-    hospital.approve_task(spec, grant, is_own_start_in_subprocess)
+    hospital.approve_task(spec, grant, partial(is_own_start_in_subprocess, initial_file=initial))
     return hospital.review_task(spec)
 
 

@@ -289,7 +289,7 @@ def approve(
     A base model needs --accept-weights, as does an initial adapter that differs from the recomputed one.
     """
     from tier_local.files import mmap_copy
-    from tier_local.site.policy.approval import build_grant, count_planned_rounds
+    from tier_local.site.policy.approval import plan_grant
     from tier_local.site.policy.description import summarize_grant
     from tier_local.site.weights import is_own_start
 
@@ -302,8 +302,7 @@ def approve(
     spec, settings = spec or hospital.find_offer(digest), hospital.settings
     if digest not in (None, spec.digest):
         raise bad_input(f"{spec_file} has the digest {spec.digest}, not {digest}: ask the task's author")
-    rounds = count_planned_rounds(spec) if rounds is None else rounds
-    grant = build_grant(dataset, rounds, use, days, accept_weights)
+    grant = plan_grant(spec, dataset, rounds, use, days, accept_weights)
     initial = (
         None
         if initial_file is None

@@ -389,16 +389,16 @@ class Hospital:
 
         An initial adapter that cannot be recomputed yet is left to the site, which checks before every job.
         """
-        self.get_protection(grant.dataset).require_fit(self.read_policy(), spec)
+        self.get_protection(grant.dataset).require_fit(policy := self.read_policy(), spec)
         if set(grant.uses) == {"statistics"}:
             # Counting runs no model.
             return
         if refusal := find_base_model_refusal(grant, spec):
             raise ConflictError(refusal.detail, "outside_base_model")
-        site = self.settings.site_file()
-        if "initial-adapter" in grant.outside_weights or not weights.can_recompute_at_approval(site, spec):
+        if "initial-adapter" in grant.outside_weights:
             return
-        if not is_own_start(site, spec):
+        site = self.settings.site_file()
+        if weights.can_recompute_at_approval(site, spec, policy) and not is_own_start(site, spec):
             raise ConflictError(weights.OUTSIDE_START, "outside_initial_adapter")
 
     def approve_task(

@@ -33,7 +33,7 @@ from tier_local.errors import InvalidInputError, JobFailedError
 
 _ALWAYS_PRESENT = ("collegium", "numpy", "nvflare", "torch")
 _PYTHON_VERSIONS, _MACHINES = ("3.11", "3.12", "3.13"), ("x86_64", "aarch64")
-"""What hospitals may run. A lock has the hashes of the wheels for each combination."""
+"""The platforms that hospitals may use. A lock has the hashes of the wheels for each combination."""
 _MANYLINUX_TAGS = (*(f"_2_{minor}" for minor in range(28, 16, -1)), "2014")
 """Those that run wherever PyTorch's wheels do."""
 _PIP = (sys.executable, "-I", "-m", "pip")

@@ -1,4 +1,4 @@
-"""Where a task's first weights come from: the site recomputes them, or its hospital has accepted them.
+"""Checks of a task's initial adapter: the site recomputes it, unless its hospital has accepted it.
 
 Whoever chooses the weights that a site trains can make its update a copy of single records. A later round's
 parent is beyond a site's checks, and only noise limits what it extracts. See ADR 0107.
@@ -6,6 +6,7 @@ parent is beyond a site's checks, and only noise limits what it extracts. See AD
 
 import subprocess
 import sys
+from pathlib import Path
 
 import numpy as np
 
@@ -17,13 +18,15 @@ from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from contracts.task.data import is_builtin_kind
-from tier_local.errors import InnerRoundError, JobFailedError, PolicyRefusalError
+from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.files import mmap_file
 from tier_local.messages import JobHeader
 from tier_local.models.model_cache import model_path
+from tier_local.plugins.store import find_kind_plugin
 from tier_local.rules import Rule
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.model import load_task_kind
-from tier_local.site.policy.schema import Policy
+from tier_local.site.policy.schema import Policy, find_plugin_refusal
 from tier_local.site.settings import SiteFile
 from tier_local.training.initial_adapter import derive_initial_adapter, is_derivable
 
@@ -33,7 +36,8 @@ OUTSIDE_START = (
     "the task's initial adapter is not the one that this site computes from its spec. It may continue an "
     "earlier model or be fitted to public texts, but it could also be crafted to copy records into your "
     "network's update. If you trust its author, approve with `--accept-weights initial-adapter`. If the "
-    "author's machine may only have rounded differently, pass the file with `--initial-adapter`"
+    "author's machine may only have rounded differently, pass the file with `--initial-adapter`, or as the "
+    "body of the REST request"
 )
 _MAX_ROUNDING_ERROR = 1e-4
 """Relative to a value's size plus its tensor's root mean square, so a tensor of zeros must be exact."""
@@ -85,10 +89,10 @@ def is_own_start(site: SiteFile, spec: TaskSpec, initial: Tensors | None = None)
     return is_own
 
 
-def is_own_start_in_subprocess(site: SiteFile, spec: TaskSpec) -> bool:
+def is_own_start_in_subprocess(site: SiteFile, spec: TaskSpec, initial_file: Path | None = None) -> bool:
     """Run `is_own_start` for a service, which must neither keep PyTorch loaded nor die of a huge model."""
     command, lines = (
-        [sys.executable, "-P", "-m", __name__],
+        [sys.executable, "-P", "-m", __name__, str(initial_file or "")],
         (site.model_dump_json().encode(), spec.canonical_bytes()),
     )
     try:
@@ -105,11 +109,18 @@ def is_own_start_in_subprocess(site: SiteFile, spec: TaskSpec) -> bool:
     return done.returncode == 0
 
 
-def can_recompute_at_approval(site: SiteFile, spec: TaskSpec) -> bool:
-    """Return whether `is_own_start` needs neither a plugin's code nor a base model that is still missing."""
+def can_recompute_at_approval(site: SiteFile, spec: TaskSpec, policy: Policy) -> bool:
+    """Return whether the hospital has the base model and approved plugin that `is_own_start` needs."""
+    if is_derivable(spec):
+        return True
+    if not is_builtin_kind(spec.data.kind) and find_plugin_refusal(policy, spec.plugin):
+        return False
+    try:
+        find_kind_plugin(spec, site.model_cache)
+    except InvalidInputError:
+        return False
     model = spec.base_model
-    has_model = isinstance(model.source, NoSource) or model_path(model.digest, site.model_cache).is_dir()
-    return is_derivable(spec) or (is_builtin_kind(spec.data.kind) and has_model)
+    return isinstance(model.source, NoSource) or model_path(model.digest, site.model_cache).is_dir()
 
 
 def _accepts_start(policy: Policy, spec: TaskSpec) -> bool:
@@ -141,9 +152,12 @@ def _matches(spec: TaskSpec, own: Tensors, initial: Tensors | None) -> bool:
 
 
 def _main() -> None:
-    site, spec = sys.stdin.buffer.read().splitlines()
+    site_json, spec_json = sys.stdin.buffer.read().splitlines()
+    spec, initial = TaskSpec.parse(spec_json), None
+    if file := sys.argv[1]:
+        initial = spec.manifest.decode(mmap_file(Path(file)), digest=spec.initial_adapter_digest)
     try:
-        is_own = is_own_start(SiteFile.model_validate_json(site), TaskSpec.parse(spec))
+        is_own = is_own_start(SiteFile.model_validate_json(site_json), spec, initial)
     except InnerRoundError as error:
         sys.exit(str(error))
     sys.exit(0 if is_own else ExitCode.REFUSED)

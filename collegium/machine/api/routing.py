@@ -37,6 +37,8 @@ _Handler = Callable[[Request], Coroutine[Any, Any, Response]]
 _BINARY = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 FILE_BODY = {"requestBody": {"required": True, "content": _BINARY}}
 """`openapi_extra` of an endpoint that reads a file from the request."""
+OPTIONAL_FILE_BODY = {"requestBody": {"required": False, "content": _BINARY}}
+"""The same, if the request may have no body."""
 FILE_RESPONSE: dict[str, Any] = {"response_class": Response, "responses": {200: {"content": _BINARY}}}
 """Options of an endpoint that returns a file."""
 

@@ -85,6 +85,19 @@ def count_planned_rounds(spec: TaskSpec) -> int:
     return min(spec.max_rounds or spec.training.schedule.rounds or DEFAULT_ROUNDS, MAX_ROUNDS)
 
 
+def plan_grant(
+    spec: TaskSpec,
+    dataset: str,
+    rounds: int | None = None,
+    uses: Sequence[str] | None = None,
+    days: int | None = None,
+    outside_weights: Sequence[str] | None = None,
+) -> Grant:
+    """Return the grant that `hospital approve` gives a task. An option that is None has its default."""
+    rounds = count_planned_rounds(spec) if rounds is None else rounds
+    return build_grant(dataset, rounds, uses, days, outside_weights)
+
+
 def build_grant(
     dataset: str,
     rounds: int,

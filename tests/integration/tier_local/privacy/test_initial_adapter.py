@@ -9,9 +9,11 @@ import pytest
 
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
+from tests.integration.tier_local.privacy.test_plugin_sandbox import DRAFT, KIND, create_task
 from tests.support import kind_data
 from tests.support.devices import ADAPTERS
 from tests.support.kind_tasks import DraftedTask, Site, run_for_error
+from tests.support.local_policies import with_privacy
 from tests.support.local_world import draft, make_world
 from tests.support.one_hospital import run_request
 from tests.support.operator_api import open_client
@@ -19,10 +21,11 @@ from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.task_specs import changed
 from tier_local.hospital.api import API
 from tier_local.rules import Rule
-from tier_local.site.policy.approval import approve_task, build_grant, store_offered_task
+from tier_local.runners.hospital_checks import _check_in_sandbox
+from tier_local.site.policy.approval import approve_task, build_grant, set_plugin_approval, store_offered_task
 from tier_local.site.policy.egress import PrivacyEvent, TrainingEvent, read_rows
 from tier_local.site.settings import SiteFile
-from tier_local.site.weights import is_own_start
+from tier_local.site.weights import RECOMPUTED_FOLDER, is_own_start
 from tier_local.tasks.task import Task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -154,6 +157,27 @@ def test_rounding_needs_the_file_once_but_no_consent(table: DraftedTask, site: S
     assert decode_failure(run_request(restored, spec, "evaluate", data)) is None
 
 
+def test_a_plugins_kind_is_recomputed_in_the_sandbox_and_once_approved_by_approve(tmp_path: Path) -> None:
+    site = Site(tmp_path / "site")
+    settings = site.hospital.settings
+    built = create_task(settings.model_cache, KIND, with_privacy(DRAFT, unit="record")).build(
+        tmp_path / "task"
+    )
+    spec, initial = built.spec, built.adapter_file.read_bytes()
+    replace_start(spec, initial, lambda _, each: 2 * each, tmp_path)
+    for folder in (tmp_path, built.folder):
+        approve(site, folder)
+    set_plugin_approval(settings.policy_file, spec.plugin, is_approved=True)
+    assert approve(site, tmp_path, exit_code=3) == "outside_initial_adapter"
+
+    # The doctor starts the kind's sandbox inside the site's. Without records, it ends after the check.
+    site.run("waive", "default", "--yes")
+    checks = _check_in_sandbox(settings, spec)
+    assert [each.name for each in (settings.state_folder / RECOMPUTED_FOLDER).glob("*")] == [spec.digest], (
+        checks
+    )
+
+
 def test_a_base_model_needs_its_own_consent(tmp_path: Path) -> None:
     world, site = make_world(tmp_path), Site(tmp_path / "site")
     site.run("waive", "default", "--yes")
@@ -169,15 +193,18 @@ def test_a_base_model_needs_its_own_consent(tmp_path: Path) -> None:
 def test_the_rest_api_recomputes_and_takes_the_consent(
     table: DraftedTask, site: Site, tmp_path: Path
 ) -> None:
-    other, _ = replace_start(table.spec, table.initial, lambda _, each: 2 * each, tmp_path)
+    other, other_file = replace_start(table.spec, table.initial, lambda _, each: 2 * each, tmp_path)
+    rounded, rounded_file = replace_start(table.spec, table.initial, round_differently, tmp_path)
     client = open_client(API, site.home / "hospital.toml")
 
-    def put(spec: TaskSpec, query: str = "") -> Any:
+    def put(spec: TaskSpec, query: str = "", file: bytes | None = None) -> Any:
         store_offered_task(site.hospital.settings.state_folder, spec)
-        return client.put(f"/v1/tasks/{spec.digest}/approval?dataset=default{query}").json()
+        return client.put(f"/v1/tasks/{spec.digest}/approval?dataset=default{query}", content=file).json()
 
     assert put(table.spec)["status"] == "approved"
-    assert put(other)["code"] == "outside_initial_adapter"
+    assert put(rounded)["code"] == put(other, file=other_file)["code"] == "outside_initial_adapter"
+    assert put(other, file=table.initial)["code"] == "digest_mismatch"
+    assert put(rounded, file=rounded_file)["status"] == "approved"
     review = put(other, "&accept_weights=initial-adapter")
     assert review["grant"]["outside_weights"] == ["initial-adapter"]
     assert "outside_weights" in [each["code"] for each in review["warnings"]]
