@@ -18,7 +18,13 @@ from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.network import Network
 from tier_local.site.policy.schema import Policy, read_policy
-from tier_local.site.simulated import create_simulated_hospital, describe_simulated_consent, find_opt_ins
+from tier_local.site.simulated import (
+    DEFAULT_APPROVAL,
+    ApprovalOptions,
+    create_simulated_hospital,
+    describe_simulated_consent,
+    find_opt_ins,
+)
 
 MIN_NETWORKS = 2
 
@@ -80,20 +86,24 @@ class Consortium:
         *,
         threads: int = 1,
         policy: Mapping[str, object] | None = None,
+        approval: ApprovalOptions = DEFAULT_APPROVAL,
     ) -> Self:
         """Give every hospital the default policy with the changes in `policy`, and approve the task there.
 
+        The grant is the default of `hospital approve`, but for `approval`, and covers the terms' rounds.
         Hospitals also opt in to what the task needs, such as sharing gradients, and `min_seats` falls to the
-        number of networks. `list_relaxed_rules` reports both.
+        number of networks. `list_relaxed_rules` reports those two.
 
         Raises:
             InnerRoundError: The changed policy is invalid.
         """
-        networks = {}
+        networks, approval = {}, replace(approval, min_rounds=max(approval.min_rounds, task.terms.rounds))
         for name, folders in data_folders.items():
             changes = {**find_opt_ins(task.spec, list(folders)), **(policy or {})}
             sites = tuple(
-                create_simulated_hospital(layout.network(name) / site, site, folder, task.spec, changes)
+                create_simulated_hospital(
+                    layout.network(name) / site, site, folder, task.spec, changes, approval
+                )
                 for site, folder in folders.items()
             )
             networks[name] = Network(
@@ -115,7 +125,7 @@ class Consortium:
         }
 
     def describe_consent(self) -> str:
-        """Say that the hospitals approved the task, and whether they had to waive differential privacy."""
+        """Say what the hospitals granted the task, and whether they had to waive differential privacy."""
         policy, *_ = self.read_policies(next(iter(self.networks))).values()
         return describe_simulated_consent(policy, self.task.spec)
 

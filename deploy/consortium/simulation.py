@@ -23,6 +23,7 @@ from tier_local.evaluation.results import FEDERATED
 from tier_local.files import make_output_folder
 from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.runners.in_process import build_site_file
+from tier_local.site.simulated import ApprovalOptions
 from tier_local.tasks.task import Task
 
 _MAX_THREADS = 256
@@ -101,7 +102,10 @@ def simulate(
         if unknown := {*alone, *malicious} - folders.keys():
             raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(folders)}")
         built, cache = task.build(layout.task), task.model_cache.resolve()
-        consortium = Consortium.create(built, folders, layout, cache, threads=threads, policy=policy)
+        approval = ApprovalOptions(accepts_initial_adapter=task.has_outside_start)
+        consortium = Consortium.create(
+            built, folders, layout, cache, threads=threads, policy=policy, approval=approval
+        )
         consortium.require_playable()
         if personalize:
             consortium.require_test_records()

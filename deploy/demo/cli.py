@@ -5,6 +5,7 @@ import shlex
 import shutil
 import signal
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -22,6 +23,7 @@ from deploy.demo.profile import PROFILES, Profile, ProfileName
 from tier_local.cli.common import translate_local_errors
 
 if TYPE_CHECKING:
+    from contracts.task import TaskSpec
     from deploy.consortium.deployed.hub import LocalHub
     from deploy.demo.report import RunReport
     from deploy.demo.run import DemoOptions
@@ -110,7 +112,7 @@ def demo(
         str | None,
         typer.Option(
             metavar="SPEC_DIGEST",
-            help="Approve another task, with a waiver, at all hospitals of a run started with --keep.",
+            help="Approve another of the hub's tasks at all hospitals of a run started with --keep.",
             rich_help_panel=_EXISTING,
         ),
     ] = None,
@@ -128,8 +130,8 @@ def demo(
         raise bad_input("--private works with neither --data nor --baselines", "bad_usage")
     require_anvil()
     if approve_task is not None:
-        count = approve_at_all_hospitals(RunLayout(out), approve_task)
-        typer.echo(f"{count} hospitals approved the task, and waived differential privacy for their records.")
+        with translate_local_errors():
+            typer.echo(approve_at_all_hospitals(RunLayout(out), approve_task))
         return
     if reopen:
         _reopen(out)
@@ -220,16 +222,39 @@ def _reopen(folder: Path) -> None:
             _serve_until_interrupted(hub)
 
 
-def approve_at_all_hospitals(layout: RunLayout, spec_digest: str) -> int:
-    """Approve a task and waive differential privacy at every hospital of a run, and count the hospitals."""
-    from tier_local.site.simulated import approve_simulated_task
+def approve_at_all_hospitals(layout: RunLayout, spec_digest: str) -> str:
+    """Approve one of the hub's tasks at every hospital of a run, and say what they agreed to."""
+    from tier_local.hospital.operations import Hospital
+    from tier_local.site.simulated import ApprovalOptions, approve_simulated_task, describe_simulated_consent
+    from tier_local.site.weights import is_own_start
 
-    files = list(layout.folder.glob(str(layout.policy_file("*", "*").relative_to(layout.folder))))
-    if not files:
+    files = layout.folder.glob(str(layout.hospital_settings("*", "*").relative_to(layout.folder)))
+    if not (hospitals := [Hospital.load(file) for file in files]):
         raise bad_input(f"{layout.folder} has no hospitals: pass a run's folder as --out", "no_run")
-    for file in files:
-        approve_simulated_task(file, spec_digest, None)
-    return len(files)
+    spec, rounds = _fetch_task(layout, spec_digest)
+    # A task that was drafted at the hub can continue an earlier model.
+    is_own = is_own_start(hospitals[0].settings.site_file(), spec)
+    options = ApprovalOptions(min_rounds=rounds, accepts_initial_adapter=not is_own)
+    for hospital in hospitals:
+        approve_simulated_task(hospital.settings.policy_file, spec, options)
+    return describe_simulated_consent(hospitals[0].read_policy(), spec)
+
+
+def _fetch_task(layout: RunLayout, spec_digest: str) -> "tuple[TaskSpec, int]":
+    """Return a spec, and the rounds of all tasks that have it, because they share one grant."""
+    from deploy.consortium.deployed.hub import LocalHub
+    from deploy.consortium.deployed.services import HubAddresses
+    from tier_local.runners.commands import read_spec
+
+    hub = LocalHub(layout, HubAddresses.load(layout.ports))
+    with closing(hub), tempfile.TemporaryDirectory() as folder:
+        rounds = [task.terms.rounds for task in hub.client.tasks() if task.terms.spec_digest == spec_digest]
+        if not rounds:
+            raise bad_input(
+                f"no task has the spec {spec_digest}: have the council create it first", "no_task"
+            )
+        hub.client.download(spec_digest, file := Path(folder, "task.json"))
+        return read_spec(file), sum(rounds)
 
 
 @contextmanager

@@ -37,6 +37,7 @@ from tier_local.kinds import load_kind
 from tier_local.models import model_cache
 from tier_local.run import Run
 from tier_local.site.policy.resources import within_free_memory
+from tier_local.site.simulated import ApprovalOptions
 from tier_local.tasks.task import Task
 
 MIN_RECORDS_FOR_GROUPS = 10
@@ -215,7 +216,10 @@ class DemoRun:
             policy["min_group_records"] = 1
         found = find_hospitals(layout.data)
         folders = {name: found[name] for name in self.profile.networks}
-        return Consortium.create(task, folders, layout, self.options.model_cache, policy=policy)
+        approval = ApprovalOptions(accepts_initial_adapter=draft.has_outside_start)
+        return Consortium.create(
+            task, folders, layout, self.options.model_cache, policy=policy, approval=approval
+        )
 
     def _print_privacy_spent(self) -> None:
         files = starmap(self.layout.hospital_settings, product(self.profile.networks, self.profile.hospitals))

@@ -18,6 +18,7 @@ from tier_local.data.records import TRAINING_FILE
 from tier_local.privacy.accounting import calibrate
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import describe_job
+from tier_local.site.simulated import ApprovalOptions
 
 ROUNDS = 1 if TINY else 5
 _SIZES = {"test": 684, "validation": 600, "train": 2800, "public": 596}
@@ -37,10 +38,9 @@ def measure_accuracy(epsilon: float, hospitals: int, learning_rate: float, split
     spec, learner, codes = task.spec, _build_task().load_learner().with_spec(task.spec), _split_codes()
     folders = {f"hospital-{at}": _write(codes["train"][at::hospitals]).parent for at in range(hospitals)}
     built, layout = BuiltTask(spec, task.terms, task.folder), RunLayout(make_scratch_folder())
-    consortium, file = (
-        Consortium.create(built, {"network": folders}, layout, task.model_cache),
-        built.adapter_file,
-    )
+    # The initial adapter is fitted to public texts.
+    approval, file = ApprovalOptions(accepts_initial_adapter=True), built.adapter_file
+    consortium = Consortium.create(built, {"network": folders}, layout, task.model_cache, approval=approval)
     # A single network, so there are no votes.
     with closing(InProcessConsortium(consortium)) as running:
         for number in range(1, ROUNDS + 1):

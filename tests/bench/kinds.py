@@ -41,6 +41,7 @@ from tests.support.kind_data import Rows, save_tiny_encoder
 from tier_global.node.inner import EvaluationResult
 from tier_local.data.records import TRAINING_FILE, read_records
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.site.simulated import ApprovalOptions
 from tier_local.training.learner import Learner
 
 _POISONER = "poisoner"
@@ -113,7 +114,9 @@ class _Experiment:
             folders = write_partition(checked, {name: {name: range(len(checked.lines))}}, layout.data)
         self._honest = Consortium.create(built, folders, layout, cache, policy=policy)
         folders = {**folders, _POISONER: folders[f"network-{task.networks.index(largest) + 1}"]}
-        self._attacked = Consortium.create(built, folders, layout, cache, policy=policy)
+        # Each round is played once without a poisoner, and once with each.
+        approval = ApprovalOptions(min_rounds=3 * built.terms.rounds)
+        self._attacked = Consortium.create(built, folders, layout, cache, policy=policy, approval=approval)
         self._spec, self._kind = built.spec, draft.load_kind()
         self._run = collegium.Run.create(work / "run", built.spec, model_cache=cache, columns=draft.columns)
 

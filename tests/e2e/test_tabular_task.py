@@ -18,7 +18,11 @@ from deploy.consortium.deployed.services import BIN
 from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import write_partition
+from deploy.demo.cli import approve_at_all_hospitals
 from tests.support.kind_data import make_table
+from tier_local.site.policy.approval import DEFAULT_USES
+from tier_local.site.simulated import ApprovalOptions
+from tier_local.site.weights import RECOMPUTED_FOLDER
 
 PARTITION = {
     "north": {"hospital-1": range(0, 1200, 4), "hospital-2": range(1, 1200, 4)},
@@ -35,7 +39,8 @@ def create_consortium(folder: Path) -> Consortium:
     # The votes then depend on how each hospital's policy groups its records.
     task = task.update(data={"max_vote_examples": 20})
     folders = write_partition(task.check(rows), PARTITION, layout.data)
-    return Consortium.create(task.build(layout.task), folders, layout, task.model_cache)
+    approval = ApprovalOptions(extra_uses=("statistics",))
+    return Consortium.create(task.build(layout.task), folders, layout, task.model_cache, approval=approval)
 
 
 @pytest.mark.timeout(1800)
@@ -53,6 +58,8 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
         assert actual.standings == expected.standings
         assert actual.improvement_micronats == expected.improvement_micronats
         assert consortium.list_relaxed_rules() == []
+        recomputed = consortium.layout.folder.glob(f"networks/*/*/state/{RECOMPUTED_FOLDER}/*")
+        assert len(list(recomputed)) == 4, "each site has recomputed the initial adapter in its sandbox"
 
         check_statistics(deployed.hub, consortium.task.spec.digest)
         run = collegium.Run.create(
@@ -60,6 +67,10 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
         )
         run.add_adapter("federated", actual.model.data)
         check_model_card(deployed.hub, run)
+
+        approve_at_all_hospitals(consortium.layout, digest := consortium.task.spec.digest)
+        for policy in consortium.read_policies("north").values():
+            assert (policy.grants[digest].uses, policy.grants[digest].outside_weights) == (DEFAULT_USES, ())
 
 
 def check_statistics(hub: LocalHub, spec_digest: str) -> None:

@@ -14,6 +14,7 @@ from typing import BinaryIO, Literal, TypeVar
 from contracts.adapter.manifest import Buffer
 from contracts.errors import ProtocolError
 from contracts.job import Job, JobKind
+from contracts.protocol.terms import MAX_ROUNDS
 from contracts.traffic import Traffic
 from tier_local.errors import DeadlineExceededError, InnerRoundError, check_deadline
 from tier_local.files import mmap_copy
@@ -36,7 +37,7 @@ from tier_local.server.workflow import run_workflow
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.settings import SITE_LOG_FILE, SiteFile
-from tier_local.site.simulated import create_simulated_hospital, find_opt_ins
+from tier_local.site.simulated import ApprovalOptions, create_simulated_hospital, find_opt_ins
 
 _WORK_FOLDER = ".simulator"
 """Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""
@@ -93,8 +94,10 @@ def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Si
     opt_ins = find_opt_ins(job.spec, [each.name for each in network.sites], job.destination)
     if opt_ins:
         _log.warning("%s has the default policy, except for: %s", site.name, ", ".join(opt_ins))
+    # The hospital exists for this job only, whose caller hands it the records and the weights.
+    approval = ApprovalOptions(min(job.round_number, MAX_ROUNDS), (job.kind,), accepts_initial_adapter=True)
     return create_simulated_hospital(
-        out / _HOSPITALS_FOLDER / site.name, site.name, site.data_folder, job.spec, opt_ins
+        out / _HOSPITALS_FOLDER / site.name, site.name, site.data_folder, job.spec, opt_ins, approval
     )
 
 

@@ -1,17 +1,17 @@
-"""Simulated hospitals: the default policy of `hospital init`, with a grant for one task.
+"""Simulated hospitals: the default policy of `hospital init`, and the grant of `hospital approve`.
 
 Their keys are derived from their names. That makes a simulation reproducible, and protects nothing.
 """
 
 import hashlib
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import get_args
 
 from collegium.system.files import atomic_write, locked_folder
 from contracts.job import JobKind
-from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
+from contracts.task.base_model import NoSource
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.errors import InvalidInputError, PolicyRefusalError
@@ -19,21 +19,41 @@ from tier_local.network import Site
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy import consent
 from tier_local.site.policy.approval import (
+    DEFAULT_USES,
     approve_task,
-    build_grant,
+    count_planned_rounds,
+    plan_grant,
     replace_policy,
     set_plugin_approval,
     with_dataset,
 )
 from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.policy.description import summarize_grant
 from tier_local.site.policy.schema import (
     ROOT_DATASET,
     Dataset,
-    OutsideWeights,
     Policy,
     find_privacy_gap,
     read_policy,
 )
+
+
+@dataclass(frozen=True)
+class ApprovalOptions:
+    """The options of `hospital approve` with which simulated hospitals grant more than its defaults.
+
+    Attributes:
+        min_rounds: Raises the granted rounds, if the spec plans fewer.
+        extra_uses: Uses besides training and voting.
+        accepts_initial_adapter: Trust the author's weights, instead of recomputing the initial adapter.
+    """
+
+    min_rounds: int = 1
+    extra_uses: tuple[JobKind, ...] = ()
+    accepts_initial_adapter: bool = False
+
+
+DEFAULT_APPROVAL = ApprovalOptions()
 
 
 def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:
@@ -63,28 +83,32 @@ def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "conso
     return fields
 
 
-def approve_simulated_task(policy_file: Path, digest: str, spec: TaskSpec | None) -> None:
-    """Grant a task all uses of a simulated hospital's records, and declare or waive whatever it needs.
+def approve_simulated_task(policy_file: Path, spec: TaskSpec, options: ApprovalOptions) -> None:
+    """Approve a task with its plugin and base model, and declare or waive whatever its privacy needs.
 
-    The rounds are the protocol's maximum, because the caller runs the server and decides how many to play.
-    The caller also chooses the weights, so they are accepted. If the spec is unknown, differential privacy is
-    waived.
+    The site recomputes the initial adapter before its first job, unless `options` accept it.
     """
-    grant = build_grant(ROOT_DATASET, MAX_ROUNDS, get_args(JobKind), outside_weights=get_args(OutsideWeights))
-    approve_task(policy_file, digest, grant)
+    weights = [] if isinstance(spec.base_model.source, NoSource) else ["base-model"]
+    if options.accepts_initial_adapter:
+        weights.append("initial-adapter")
+    rounds, uses = max(count_planned_rounds(spec), options.min_rounds), DEFAULT_USES + options.extra_uses
+    grant = plan_grant(spec, ROOT_DATASET, rounds, uses, outside_weights=weights)
+    approve_task(policy_file, spec.digest, grant)
+    if spec.plugin is not None:
+        set_plugin_approval(policy_file, spec.plugin, is_approved=True)
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
         dataset = policy.get_dataset(ROOT_DATASET)
-        if spec is not None and spec.privacy is not None and spec.privacy.unit == "record":
+        if spec.privacy is not None and spec.privacy.unit == "record":
             dataset = dataset.model_copy(update={"one_row_per_person": True})
-        if spec is None or find_privacy_gap(policy.privacy, dataset, spec):
+        if find_privacy_gap(policy.privacy, dataset, spec):
             dataset = dataset.model_copy(update={"privacy_waived": True})
         replace_policy(policy_file, with_dataset(policy, ROOT_DATASET, dataset))
 
 
 def describe_simulated_consent(policy: Policy, spec: TaskSpec) -> str:
     """Say what a simulated hospital has agreed to for a task, which a real one must decide for itself."""
-    approved = "The simulated hospitals approved the task and its weights for their records"
+    approved = f"The simulated hospitals approved the task ({summarize_grant(policy.grants[spec.digest])})"
     if gap := find_privacy_gap(policy.privacy, policy.get_dataset(ROOT_DATASET), spec):
         return (
             f"{approved}, and waived differential privacy, because {gap}. "
@@ -96,7 +120,12 @@ def describe_simulated_consent(policy: Policy, spec: TaskSpec) -> str:
 
 
 def create_simulated_hospital(
-    folder: Path, name: str, data_folder: Path, spec: TaskSpec, changes: Mapping[str, object] | None = None
+    folder: Path,
+    name: str,
+    data_folder: Path,
+    spec: TaskSpec,
+    changes: Mapping[str, object] | None = None,
+    approval: ApprovalOptions = DEFAULT_APPROVAL,
 ) -> Site:
     """Write a hospital's default policy, approve a task and its plugin, and return the site's settings.
 
@@ -106,6 +135,7 @@ def create_simulated_hospital(
         data_folder: The folder with `train.jsonl` and `heldout.jsonl`.
         spec: The task.
         changes: Fields that replace the default policy's, such as those of `find_opt_ins`.
+        approval: Additions to the default grant.
 
     Raises:
         InvalidInputError: The changes make the policy invalid.
@@ -113,11 +143,9 @@ def create_simulated_hospital(
     policy_file, state_folder = folder / "policy" / "policy.json", folder / "state"
     write_policy(policy_file, build_default_policy(name) | dict(changes or {}))
     try:
-        approve_simulated_task(policy_file, spec.digest, spec)
+        approve_simulated_task(policy_file, spec, approval)
     except PolicyRefusalError as error:
         raise InvalidInputError(error.detail) from error
-    if spec.plugin is not None:
-        set_plugin_approval(policy_file, spec.plugin, is_approved=True)
     state_folder.mkdir(mode=0o700, exist_ok=True)
     if not (key_file := state_folder / consent.KEY_FILE).exists():
         atomic_write(key_file, hashlib.sha256(name.encode()).digest(), is_private=True)

@@ -114,6 +114,11 @@ class Task:
         return self._draft.settings
 
     @property
+    def has_outside_start(self) -> bool:
+        """Whether the initial adapter is fitted to public texts, so that hospitals cannot recompute it."""
+        return bool(self._draft.public_texts)
+
+    @property
     def columns(self) -> dict[str, str]:
         """The remembered column names, by role."""
         return dict(self._draft.columns)

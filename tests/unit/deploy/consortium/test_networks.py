@@ -11,14 +11,13 @@ from collegium.system.settings_file import render_toml
 from deploy.consortium.deployed.consortium import DeployedConsortium, InnerMode, build_network_table
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.layout import RunLayout
-from deploy.demo.cli import approve_at_all_hospitals
 from tests.support.consortium import SPEC, create_consortium
 from tests.support.local_policies import make_private, make_spec
 from tier_local.messages import JOB_KIND_LABELS
 from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import Dataset, find_refusals, read_policy
-from tier_local.site.simulated import create_simulated_hospital
+from tier_local.site.simulated import DEFAULT_APPROVAL, approve_simulated_task, create_simulated_hospital
 
 
 class CommandsDouble:
@@ -88,13 +87,25 @@ def test_a_simulated_hospital_declares_only_what_a_private_task_needs(
     assert not list(find_refusals(policy, spec, "train", 0))
 
 
-def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:
-    layout, second = RunLayout(tmp_path), "0x" + "ee" * 32
-    network = make_network(layout, InnerMode.DEPLOYED)
-    assert approve_at_all_hospitals(layout, second) == len(network.sites)
-    for site in network.sites:
-        policy = read_policy(layout.policy_file("one", site.name))
-        assert (tuple(policy.grants), policy.digest) == ((SPEC.digest, second), site.policy_digest)
+@pytest.mark.parametrize(("terms", "rounds"), [({"rounds": 1}, 5), ({"rounds": 7}, 7)])
+def test_hospitals_grant_more_than_the_default_only_for_the_rounds_of_the_terms(
+    tmp_path: Path, terms: dict[str, int], rounds: int
+) -> None:
+    for policy in create_consortium(RunLayout(tmp_path), ["one"], **terms).read_policies("one").values():
+        grant = policy.grants[SPEC.digest]
+        assert (grant.rounds, grant.uses, grant.outside_weights) == (
+            rounds,
+            ("train", "evaluate"),
+            ("base-model",),
+        )
+
+
+def test_a_second_task_leaves_the_policies_digests_unchanged(tmp_path: Path) -> None:
+    layout, second = RunLayout(tmp_path), make_spec()
+    for site in make_network(layout, InnerMode.DEPLOYED).sites:
+        approve_simulated_task(file := layout.policy_file("one", site.name), second, DEFAULT_APPROVAL)
+        policy = read_policy(file)
+        assert (tuple(policy.grants), policy.digest) == ((SPEC.digest, second.digest), site.policy_digest)
 
 
 def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:
