@@ -57,6 +57,10 @@ class Plugin:
         """The plugin's virtual environment."""
         return Environment(self.folder / "environment")
 
+    def read_source(self) -> str:
+        """Return the text of all the wheel's Python files, without running any."""
+        return "".join(each.read_text(errors="replace") for each in self.code_folder.rglob("*.py"))
+
     def import_object(self, target: str) -> Any:
         """Import the plugin's `module:name` into this process, in which Collegium's packages take precedence.
 

@@ -154,7 +154,7 @@ class SandboxedKind(ModuleKind[Any]):
 
     @cached_property
     def _source(self) -> str:
-        return "".join(each.read_text(errors="replace") for each in self._plugin.code_folder.rglob("*.py"))
+        return self._plugin.read_source()
 
     def _parse_columns(self, text: Any) -> Fields:
         fields = _parse_object(text)
