@@ -173,8 +173,8 @@ def init(
         lines.append(f"The user {owner_name(home)} may now read the records in {records} (through an ACL).")
     request = [] if hospital.has_kit else _request_instructions(hospital, file, key)
     lines += [
-        f"Read its policy, {hospital.policy_file}. The initial policy permits no task until you approve it.",
-        "It requires differential privacy for every data set, unless you waive that for one.",
+        f"Read its policy, {hospital.policy_file}. The site works only on tasks that you have approved,",
+        "and requires differential privacy for every data set for which you have not waived it.",
         *installation.describe_next_steps(*request),
         "  collegium hospital approve --dataset NAME    # when your network has offered a task",
     ]
@@ -451,13 +451,15 @@ def dataset(
         with hospital.stage_file(source, file.name) if source else nullcontext(file) as copy:
             spec = spec or (_find_latest_task(hospital) if name is None else _find_only_task(hospital, name))
             report = hospital.check_dataset(spec, copy, column or (), print_status, register=choices)
-    revoked = [f"Revoked: {each}." for each in report.get("revoked", ())]
+    lines = [format_check_report(report)]
     if register:
+        revoked = [f"Revoked: {each}." for each in report["revoked"]]
+        lines += [f"Registered as the data set {report['dataset']}.", *revoked]
         audit_command(
             hospital.file,
             " ".join([f"register data set {report['dataset']} for task {spec.digest}", *revoked]),
         )
-    return CommandResult(report, "\n".join([format_check_report(report), *revoked]))
+    return CommandResult(report, "\n".join(lines))
 
 
 @app.result_command("datasets")
@@ -636,7 +638,7 @@ def _describe_comparison(hospital: "Hospital", digest: str) -> CommandResult:
 def _confirm(action: str, option: str) -> None:
     typer.echo(f"Type yes to {action}: ", nl=False, err=True)
     if sys.stdin.readline().strip().lower() != "yes":
-        raise CommandError(f"nothing was approved; scripts can pass {option}", exit_code=ExitCode.REFUSED)
+        raise CommandError(f"nothing was changed; scripts can pass {option}", exit_code=ExitCode.REFUSED)
 
 
 def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:

@@ -94,7 +94,8 @@ class DatasetProtection:
         """Require differential privacy again. Work without it stops, even within a round."""
         with self._lock_policy() as policy:
             if not (dataset := policy.get_dataset(self.name)).privacy_waived:
-                message = f"{self.name} has no waiver; `collegium hospital policy check` lists the waivers"
+                waived = ", ".join(name for name, each in policy.datasets.items() if each.privacy_waived)
+                message = f"{self.name} has no waiver; data sets that have one: {waived or 'none'}"
                 raise ConflictError(message, "not_waived")
             self._save(policy, dataset.model_copy(update={"privacy_waived": False}))
 

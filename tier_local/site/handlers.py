@@ -161,7 +161,7 @@ class _Handlers:
         adapters = self._load_adapters(request)
         model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
         assert model.learner is not None
-        # A round's training is over. But if the round is aborted, only a replay spares a privacy budget.
+        # Training is over. A private task keeps its updates, to replay them for free if the round aborts.
         permit.checkpoints.delete(keeps_round=permit.spec.privacy is not None)
         records = permit.records(model.kind, self.cache.records)
         sums = permit.mechanism.vote(

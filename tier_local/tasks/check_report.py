@@ -41,7 +41,7 @@ def format_check_report(report: Mapping[str, Any]) -> str:
         lines.append(
             f"{report['patients']} patients; each is either trained on, held out or tested on"
             if report["patients"]
-            else "warning: without --column patient=NAME, a patient can be both trained on and held out"
+            else "warning: without --column patient=NAME, anyone with two rows may be trained on and held out"
         )
     if sites := report["sites"]:
         lines.append(f"{sites} sites; their column is no input of the model")

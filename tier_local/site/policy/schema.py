@@ -115,7 +115,7 @@ class Dataset(_PolicyModel):
     def restrict_to(self, records_digest: str | None) -> "Dataset":
         """Return the declarations that hold for the files with this `hash_record_files`.
 
-        None holds for files that were replaced without registering them, as in an external data folder.
+        Files that were replaced without registering them, as in an external data folder, get the defaults.
         """
         return self if self.records_digest in (None, records_digest or ZERO_DIGEST) else Dataset()
 
@@ -332,7 +332,7 @@ def find_privacy_gap(limits: PrivacyLimits, dataset: Dataset, spec: TaskSpec) ->
             f"permits {limits.max_epsilon_per_task:g} and {limits.delta:g}"
         )
     if offered.unit == "record" and not dataset.one_row_per_person:
-        return "the task's ε holds per record, but the records were registered without --one-row-per-person"
+        return "the task's ε holds per record, but the data set is not declared to have one row per person"
     return None
 
 
@@ -342,10 +342,14 @@ def find_privacy_refusal(
     """Return a refusal if a task needs a waiver that the data set `name` does not have."""
     if dataset.privacy_waived or (gap := find_privacy_gap(limits, dataset, spec)) is None:
         return None
+    remedy = "Ask"
+    if find_privacy_gap(limits, Dataset(one_row_per_person=True), spec) is None:
+        remedy = "If no person has two rows, register the records with --one-row-per-person. Otherwise ask"
     return PolicyRefusalError(
         Rule.PRIVACY,
-        f"the data set {name} requires differential privacy per patient, and {gap}. Ask the task's author "
-        f"for a version that has it, or see what a waiver would expose: `collegium hospital waive {name}`",
+        f"the data set {name} requires differential privacy per patient, and {gap}. {remedy} the task's "
+        "author for a version that has it, or see what a waiver would expose: "
+        f"`collegium hospital waive {name}`",
     )
 
 

@@ -11,14 +11,16 @@ import pytest
 
 from collegium.cli.exit_codes import ExitCode
 from contracts.job import JobKind
-from tests.support.local_policies import PRIVACY_LIMITS, make_spec, policy_fields
+from tests.support.local_policies import PRIVACY_LIMITS, make_private, make_spec, policy_fields
 from tests.support.paths import REPOSITORY
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import (
     MAX_POLICY_BYTES,
     AllowedHours,
+    Dataset,
     Policy,
+    find_privacy_refusal,
     find_refusals,
     read_policy,
     require_kill_switch_off,
@@ -248,6 +250,13 @@ def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
         ({"hours": night()}, Rule.HOURS),
     ]:
         assert violated_rules(make_policy(tmp_path, **changes)) == [rule]
+
+
+def test_a_refusal_suggests_one_row_per_person_only_if_that_is_enough(tmp_path: Path) -> None:
+    policy = read_policy(write(tmp_path / "policy.json", policy_fields(privacy=PRIVACY_LIMITS)))
+    specs = (make_private(SPEC), make_private(SPEC, epsilon=9), SPEC)
+    refusals = [find_privacy_refusal(policy.privacy, "stays", Dataset(), spec) for spec in specs]
+    assert ["--one-row-per-person" in each.detail for each in refusals] == [True, False, False]
 
 
 def test_listed_values_are_permitted(tmp_path: Path) -> None:
