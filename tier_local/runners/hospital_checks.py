@@ -158,7 +158,7 @@ def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
 
 def _check_withdrawals(hospital: HospitalSettings) -> str:
     with consent.open_ledger(hospital.state_folder) as ledger:
-        return f"{len(ledger.withdrawn_hashes())} records and patients are left out"
+        return f"{len(ledger.withdrawn_hashes())} entries, each for a withdrawn record or identifier"
 
 
 def _select_data_folders(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Path]:

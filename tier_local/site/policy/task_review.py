@@ -115,11 +115,15 @@ def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) ->
 def describe_grant(spec: TaskSpec, grant: Grant) -> list[str]:
     """Return lines that say what a grant permits a task."""
     results = {"train": "updates", "evaluate": "votes", "statistics": "sets of statistics"}
-    limits = (f"{count_granted_results(spec, grant.rounds, use)} {results[use]}" for use in grant.uses)
+    limits = ", ".join(
+        f"{count_granted_results(spec, grant.rounds, use)} {results[use]}" for use in grant.uses
+    )
+    if spec.privacy is not None:
+        limits += ", or fewer once ε is spent"
     rows = [
         ("Data set", grant.dataset),
         ("Uses", ", ".join(grant.uses)),
-        ("Rounds", f"{grant.rounds}; with repeated ones, your site sends at most {', '.join(limits)}"),
+        ("Rounds", f"{grant.rounds}; with repeated ones, your site sends at most {limits}"),
         ("Expires", format_unix_time(grant.expires_unix_s)),
     ]
     return [f"{label + ':':<13}{text}" for label, text in rows]
