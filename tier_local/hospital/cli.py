@@ -648,6 +648,8 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
     )
     yield f"{withdrawal.records} records; {outcome}."
+    if withdrawal.patients:
+        yield f"The withdrawal covers all records of {withdrawal.patients} patients, including future ones."
     if len(counts := withdrawal.records_by_dataset) > 1:
         yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
     for name in withdrawal.blocked_datasets:

@@ -173,6 +173,7 @@ class Withdrawal(BaseModel):
     """The rounds that used some records, and the notices that the network must pass on to the hub.
 
     `records_not_found` counts those that match no readable record of the site, for example because of a typo.
+    `patients` also counts those of whom all records in a data set were selected.
     `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
     `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
     patients, so the site stops using them until they are registered with a patient column.
@@ -675,10 +676,12 @@ class Hospital:
                 by_patient.setdefault(patient, set()).update(*found)
             outdated = ledger.list_outdated_opt_outs()
             to_repeat = set() if is_complete_list else outdated - repeated
+            # A row's hash changes with a task's columns, so all of somebody's rows stand for the person.
+            emptied = ledger.find_emptied_patients(selected, datasets.values(), hashes)
             # Their known records stay withdrawn even if a later export uses other identifiers.
-            hashes.update(*by_patient.values())
+            hashes.update(*by_patient.values(), *map(ledger.find_patient_records, emptied))
             if not dry_run:
-                ledger.withdraw(hashes, int(time.time()))
+                ledger.withdraw(hashes | emptied, int(time.time()))
                 ledger.withdraw_patients(by_patient, int(time.time()))
                 ledger.settle_opt_outs(outdated - to_repeat)
             uses = ledger.find_uses(hashes)
@@ -688,7 +691,7 @@ class Hospital:
             records=len(hashes),
             records_not_found=len(not_found),
             records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
-            patients=len(by_patient),
+            patients=len(emptied.union(by_patient)),
             patients_not_found=sum(not found for found in by_patient.values()),
             records_by_dataset={name: len(each & hashes) for name, each in stored.items()},
             blocked_datasets=unnamed if patients else [],
@@ -724,6 +727,7 @@ class Hospital:
             provisioning.create_signing_request(self.settings)
 
     def _register(self, spec: TaskSpec, checked: "CheckResult", choices: Registration) -> Mapping[str, Any]:
+        from tier_local.data.identifier_columns import require_known_patients
         from tier_local.tasks.check import split_lines, write_lines
 
         dataset = self.get_protection(self.choose_dataset(spec, choices.dataset))
@@ -735,6 +739,9 @@ class Hospital:
         if choices.one_row_per_person and len(set(hashes)) < len(hashes):
             message = "some patients have several rows, so --one-row-per-person is not true of this file"
             raise ConflictError(message, "repeated_patients")
+        if hashes or choices.one_row_per_person:
+            # If visits passed for people, ε would hold per visit, and an opt-out would find only one.
+            require_known_patients(checked.layouts, one_row_per_person=not hashes)
         split, files = split_lines(checked, hashes, is_private=bool(spec.privacy))
         with dataset.registering(
             spec,

@@ -43,6 +43,11 @@ _PATIENT_HASH_VERSION = 2
 """Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
 _MARKED_COLUMNS = {"key": "fingerprint", "withdrawn": "hash", "withdrawn_patients": "hash"}
 """The tables that only grow, and whose loss would bring withdrawn records back."""
+_OPTED_OUT = (
+    "SELECT hash FROM withdrawn_patients "
+    "UNION SELECT patient FROM patient_records WHERE hash IN (SELECT hash FROM withdrawn)"
+)
+"""The patients whose withdrawals depend on their hash, which is also part of that of a table's row."""
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
@@ -139,7 +144,7 @@ class ConsentLedger:
         self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
 
     def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
-        """Mark records as withdrawn, given their hashes from `hash_records`, so no later job uses them."""
+        """Mark records as withdrawn, by their own hashes or their patients', so no later job uses them."""
         rows = [(each, now_unix_s) for each in hashes]
         self._added["withdrawn"] |= hashes
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
@@ -163,6 +168,18 @@ class ConsentLedger:
         """Return the hashes of all records that were ever linked to a patient."""
         rows = self._database.execute("SELECT hash FROM patient_records WHERE patient = ?", (patient,))
         return {each for (each,) in rows}
+
+    def find_emptied_patients(
+        self, selected: Iterable[Record], datasets: Iterable[Sequence[Record]], hashes: set[bytes]
+    ) -> set[bytes]:
+        """Return the patients of `selected` whose last record in some data set goes with `hashes`."""
+        named, gone = {each.patient for each in selected if each.patient}, hashes | self.withdrawn_hashes()
+        emptied = set[bytes]()
+        for records in datasets:
+            own = [each for each in records if each.patient in named]
+            remaining = {each.patient for each in own if self._hash(each) not in gone}
+            emptied |= named.intersection(each.patient for each in own) - remaining
+        return emptied
 
     def withdraw_patients(self, patients: Iterable[bytes], now_unix_s: int) -> None:
         """Exclude all present and future records of these patients, given by their keyed hashes."""
@@ -265,15 +282,24 @@ class ConsentLedger:
         return next((json.loads(text) for (text,) in rows), None)
 
     def copy_private_state(self, folder: Path) -> None:
-        """Add the reservations and label offsets from a newer copy of this ledger, if `folder` has one."""
+        """Add the reservations, label offsets and withdrawals of a newer copy, if `folder` has one."""
         if (file := folder.resolve() / LEDGER_FILE).exists():
             with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:
                 rows = other.execute("SELECT * FROM private_uses").fetchall()
+                records = dict(other.execute("SELECT hash, time_unix_s FROM withdrawn"))
+                patients = dict(other.execute("SELECT hash, time_unix_s FROM withdrawn_patients"))
+                query = "SELECT hash FROM outdated_opt_outs" if _has_current_hashes(other) else _OPTED_OUT
+                outdated = other.execute(query).fetchall()
                 for task_digest, text in other.execute("SELECT * FROM private_offsets"):
                     self.add_offsets(task_digest, json.loads(text))
-            if rows and (folder / KEY_FILE).read_bytes() != self._key:
+            if (rows or records or patients) and (folder / KEY_FILE).read_bytes() != self._key:
                 raise PolicyRefusalError(Rule.CONSENT, f"{file} has another key than this site's ledger")
             self._add_private_uses(rows)
+            for each, time_unix_s in records.items():
+                self.withdraw({each}, time_unix_s)
+            for each, time_unix_s in patients.items():
+                self.withdraw_patients([each], time_unix_s)
+            self._database.executemany("INSERT OR IGNORE INTO outdated_opt_outs VALUES (?)", outdated)
 
     def verify(self, marks: Marks) -> list[Mark]:
         """Return the marks for the key and the withdrawals as they are now.
@@ -356,9 +382,13 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
         raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
 
 
+def _has_current_hashes(database: sqlite3.Connection) -> bool:
+    return bool(database.execute("PRAGMA user_version").fetchone() == (_PATIENT_HASH_VERSION,))
+
+
 def _mark_outdated_opt_outs(database: sqlite3.Connection) -> None:
-    if database.execute("PRAGMA user_version").fetchone() != (_PATIENT_HASH_VERSION,):
-        database.execute("INSERT OR IGNORE INTO outdated_opt_outs SELECT hash FROM withdrawn_patients")
+    if not _has_current_hashes(database):
+        database.execute(f"INSERT OR IGNORE INTO outdated_opt_outs {_OPTED_OUT}")
         database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
 
 

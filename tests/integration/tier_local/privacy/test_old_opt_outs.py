@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -64,3 +65,22 @@ def test_a_list_in_other_spellings_needs_a_confirmation(site: Site) -> None:
     site.run("withdraw", "--line", 1, "--complete-list", exit_code=2)
     withdraw(site, patients, "--complete-list")
     assert list_usable(site) == ["about MRN4", "about MRN5", "MRN4", "MRN5"]
+
+
+def test_a_withdrawn_row_needs_repeating_too_because_its_hash_includes_the_patients(tmp_path: Path) -> None:
+    site = Site(tmp_path / "site")
+    with open_ledger(site.home / "state") as ledger:
+        row = Record((), 0, ledger.hash_legacy_patient("MRN1"), {"age": 61})
+        ledger.link_patients([row])
+        ledger.withdraw(ledger.hash_records([row]), 1)
+    with closing(sqlite3.connect(site.home / "state" / LEDGER_FILE)) as database:
+        database.execute("PRAGMA user_version = 1")
+
+    def read_new_export() -> object:
+        with open_ledger(site.home / "state") as ledger:
+            return ledger.without_withdrawn([replace(row, patient=ledger.hash_patient("MRN1"))])
+
+    with pytest.raises(PolicyRefusalError):
+        read_new_export()
+    withdraw(site, ["MRN1"])
+    assert read_new_export() == []

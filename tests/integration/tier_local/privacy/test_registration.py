@@ -18,12 +18,13 @@ from tests.support.operator_api import authorize, open_client
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.task_specs import changed
-from tier_local.data.records import hash_record_files
+from tier_local.data.records import hash_record_files, read_records_by_line
 from tier_local.hospital.api import API
 from tier_local.network import Network
 from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.rules import Rule
 from tier_local.runners.network_checks import network_checks
+from tier_local.site.policy.consent import open_ledger
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PILOT_ROWS, PATIENT_ROWS = make_table(100, 1), make_table(100, 2)
@@ -146,6 +147,63 @@ def test_privacy_per_record_needs_one_row_per_person(site: Site, per_record: Dra
     assert register(site, [*PATIENT_ROWS, PATIENT_ROWS[0]], *declared, exit_code=3) == "repeated_patients"
     register(site, PATIENT_ROWS, *declared)
     assert refusal(site, per_record) is None
+
+
+@pytest.mark.parametrize("has_column", [False, True], ids=["one-row-per-person", "column-of-visits"])
+def test_visits_do_not_pass_for_people_if_the_file_shows_otherwise(
+    site: Site, private: DraftedTask, per_record: DraftedTask, has_column: bool
+) -> None:
+    visits = [row | {"nhs_number": 9990000000 + number // 4} for number, row in enumerate(PATIENT_ROWS)]
+    if not has_column:
+        visits = [{name: cell for name, cell in row.items() if name != "patient_id"} for row in visits]
+    task = [private.file] if has_column else [per_record.file, "--one-row-per-person"]
+    register(site, visits, "--dataset=stays", "--spec", *task, exit_code=2)
+    assert site.hospital.list_datasets() == []
+    register(site, visits, "--dataset=stays", "--spec", private.file, "--column=patient=nhs_number")
+    assert site.hospital.list_datasets()[0].patients == 25
+
+
+@pytest.mark.parametrize("lines", [[1], [1, 2]], ids=["one-visit", "all-visits"])
+def test_withdrawing_all_rows_of_a_patient_covers_their_other_rows(
+    site: Site, private: DraftedTask, lines: list[int]
+) -> None:
+    def count_usable(dataset: str) -> int:
+        files = (site.home / "records" / dataset).iterdir()
+        with open_ledger(site.home / "state") as ledger:
+            return sum(
+                len(ledger.without_withdrawn([*read_records_by_line(each).values()])) for each in files
+            )
+
+    visits = [row | {"age": row["age"] + years} for row in PATIENT_ROWS for years in (0, 1)]
+    later = [row | {"age": row["age"] + 2} for row in PATIENT_ROWS]
+    register(site, visits, "--dataset=stays", "--spec", private.file)
+    register(site, later, "--dataset=follow-up", "--spec", private.file)
+    done = site.hospital.withdraw([], lines, [], dry_run=False, dataset="stays")
+    patients = len(lines) - 1
+    assert (done.patients, done.records_by_dataset) == (
+        patients,
+        {"stays": len(lines), "follow-up": patients},
+    )
+    register(
+        site, [row | {"ward": "icu", "age": 1} for row in later], "--dataset=next", "--spec", private.file
+    )
+    assert list(map(count_usable, ("stays", "follow-up", "next"))) == [
+        200 - len(lines),
+        *[100 - patients] * 2,
+    ]
+
+
+def test_a_recovery_brings_back_the_opt_outs_that_the_backup_lacks(
+    tmp_path: Path, private: DraftedTask
+) -> None:
+    (site := Site(tmp_path / "hospital")).join(private)
+    backup, old = test_backup.back_up(site.home), site.home / "state"
+    site.hospital.withdraw([], [1], [], ["P1-7", "unknown"], dry_run=False)
+    home = test_backup.restore(backup)
+    test_backup.run("hospital", "privacy", "recover", "--config", home, "--old-state", old)
+    with open_ledger(old) as before, open_ledger(home / "state") as after:
+        assert after.withdrawn_hashes() == before.withdrawn_hashes() != set()
+        assert after.has_withdrawn_patients()
 
 
 def test_only_a_policy_token_declares_one_row_per_person(site: Site, per_record: DraftedTask) -> None:
