@@ -70,6 +70,8 @@ SUITES = {
             "e2e/test_private_task.py",
             "integration/tier_local/privacy",
             "unit/tier_local/privacy",
+            "integration/collegium/machine/test_api.py",
+            "integration/collegium/machine/test_api_process.py",
             "integration/collegium/system/test_loopback_sandbox.py",
         )
     ),
