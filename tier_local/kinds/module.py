@@ -6,22 +6,25 @@ Shapes: B examples in a batch, N examples in a test set.
 import json
 import math
 from abc import abstractmethod
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import numpy as np
 import torch
 from numpy.typing import ArrayLike, NDArray
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, FiniteFloat, ValidationError
 from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
-from contracts.sanitize import describe_validation_error
+from contracts.errors import ProtocolError
+from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
@@ -34,7 +37,7 @@ from tier_local.data.disclosure import find_contribution_limit, require_enough_p
 from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
-from tier_local.errors import InvalidInputError, PluginError, is_out_of_memory, redact_error
+from tier_local.errors import InvalidInputError, PluginError, as_invalid_input, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import FieldLayout
@@ -242,53 +245,21 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     @classmethod
     def suggest(cls, request: DraftRequest) -> Settings:
         """Choose the columns and labels, `calibrate` the options, and try one backward pass."""
-        if request.freeze_a:
-            raise InvalidInputError("--freeze-a is for causal language models")
-        defaults, folder = cls.defaults, request.model_folder
-        sample = Sample(request, defaults.inputs, defaults.target, has_labels=issubclass(cls, Classifier))
-        cls.check_task(data := parse_data(section := sample.section), folder)
-        is_private_scratch = request.is_private and folder is None
-        options = dict(defaults.private_options if is_private_scratch else {})
-        try:
-            options |= sample.calibrate(lambda rows: cls.calibrate(data, rows, folder))
-        except InvalidRecordError as error:
-            raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
-        for key, value in data.options.items():
-            is_table = isinstance(value, dict) and isinstance(options.get(key), dict)
-            options[key] = options[key] | value if is_table else value
-        kind = cls(parse_data(section | {"options": options}), folder)
-        # An instance can adapt them to its base model.
-        defaults = kind.defaults
-        rate = defaults.private_learning_rate if is_private_scratch else defaults.learning_rate
-        settings = {
-            "hospital_size": sample.records,
-            "columns": sample.columns,
-            "data": section | {"options": kind.options.model_dump(mode="json", exclude_none=True)},
-            "adapter": {"method": "lora" if defaults.use_lora else "full"},
-            "training": {"learning_rate": rate, "epochs": defaults.epochs, "batch_size": defaults.batch_size},
-        }
-        baseline_nats = kind._try_sample(Draft.parse(merge_settings(request.settings, settings)), sample)
-        for reason, count in sample.rejected.most_common():
-            request.warn(f"at least {count} record(s) would be rejected: {reason}")
-        return settings | {
-            # That of a classifier follows the draft's training settings.
-            "tolerance": None if data.labels else round_to_two_digits(_TOLERANCE_SHARE * baseline_nats),
-            "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * baseline_nats),
-        }
+        return Drafter(cls, request.model_folder).suggest(request)
 
-    def _try_sample(self, draft: Draft, sample: Sample) -> float:
+    def _try_sample(self, draft: Draft, rows: Sequence[Fields], rejected: Counter[str]) -> float:
         """Encode a sample, run a backward pass, and return the loss of a naive prediction."""
         data, reader, examples = self.data, RecordReader(self.data), []
-        for row in sample.rows:
+        for row in map(dict, rows):
             if data.labels:
                 row[data.target] = match_label(row[data.target], data.labels)
             try:
                 examples += self.encode([reader.record(self._format_line(row))]).examples
             except (InvalidRecordError, InvalidInputError) as error:
-                sample.rejected[str(error)] += 1
-        if 2 * len(examples) < len(sample.rows):
-            raise InvalidInputError(f"most records are not usable: {sample.rejected.most_common(1)[0][0]}")
-        require_enough_patients(len(examples), sample.rejected)
+                rejected[str(error)] += 1
+        if 2 * len(examples) < len(rows):
+            raise InvalidInputError(f"most records are not usable: {rejected.most_common(1)[0][0]}")
+        require_enough_patients(len(examples), rejected)
         model = self.load_model(draft.to_spec(), torch.device("cpu"), None)
         model.backward(with_offsets(examples[:2], compute_offsets(self, examples)), np.ones(2))
         if (baseline_nats := self.estimate_baseline(examples)) is None:
@@ -429,6 +400,97 @@ class Classifier(ModuleKind[OptionsT]):
     def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float:
         """Return the loss of guessing."""
         return math.log(len(self.labels))
+
+
+class Trial(BaseModel):
+    """The result of trying a kind on a sample. A plugin can choose nothing else in a draft.
+
+    Attributes:
+        options: The task's `data.options`.
+        method: The adapter's method.
+        training: The task's learning rate, epochs and batch size.
+        baseline_nats: The loss of a naive prediction.
+        rejected: The number of unusable records, by reason.
+    """
+
+    options: dict[str, Any]
+    method: Literal["lora", "full"]
+    training: dict[Literal["learning_rate", "epochs", "batch_size"], int | FiniteFloat]
+    baseline_nats: FiniteFloat = 0
+    rejected: dict[str, int] = {}
+
+    def apply(self, settings: Settings) -> dict[str, Any]:
+        """Return a draft's settings with the kind's choices."""
+        data = settings["data"] | {"options": self.options}
+        return merge_settings(settings, {"adapter": {"method": self.method}, "training": self.training}) | {
+            "data": data
+        }
+
+
+class Drafter:
+    """Drafts a task of a `ModuleKind`. `suggest` reads the files; only the other methods run the kind's code.
+
+    Every method raises `InvalidInputError` if the data does not fit the kind.
+    """
+
+    def __init__(self, kind: type[ModuleKind[Any]], model_folder: Path | None) -> None:
+        self._kind, self._model_folder = kind, model_folder
+
+    def suggest(self, request: DraftRequest) -> Settings:
+        """Return the settings that suit a sample of the data."""
+        if request.freeze_a:
+            raise InvalidInputError("--freeze-a is for causal language models")
+        inputs, targets, has_labels = self.describe_columns()
+        sample = Sample(request, inputs, targets, has_labels=has_labels)
+        options = sample.calibrate(partial(self.derive_options, sample.section))
+        sampled = {"hospital_size": sample.records, "columns": sample.columns, "data": sample.section}
+        trial = self.try_sample(
+            merge_settings(request.settings, sampled),
+            options,
+            sample.rows,
+            is_private_scratch=request.is_private and request.model_folder is None,
+        )
+        for reason, count in (sample.rejected + Counter(trial.rejected)).most_common():
+            request.warn(f"at least {count} record(s) would be rejected: {sanitize_line(reason)}")
+        return trial.apply(sampled) | {
+            # That of a classifier follows the draft's training settings.
+            "tolerance": None if has_labels else round_to_two_digits(_TOLERANCE_SHARE * trial.baseline_nats),
+            "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * trial.baseline_nats),
+        }
+
+    def describe_columns(self) -> tuple[Sequence[str] | None, Sequence[str], bool]:
+        """Return the usual names of the input and the target column, and whether the target is a label."""
+        return self._kind.defaults.inputs, self._kind.defaults.target, issubclass(self._kind, Classifier)
+
+    def derive_options(self, section: Settings, rows: Sequence[Fields]) -> Fields:
+        """Check a draft's `data` section, and return the options that the kind derives from the rows."""
+        self._kind.check_task(data := parse_data(section), self._model_folder)
+        try:
+            return self._kind.calibrate(data, rows, self._model_folder)
+        except InvalidRecordError as error:
+            raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
+
+    def try_sample(
+        self, settings: Settings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
+    ) -> Trial:
+        """Set the kind up with the derived options and the user's, and run one backward pass on the rows."""
+        options = {**(self._kind.defaults.private_options if is_private_scratch else {}), **derived}
+        for key, value in parse_data(settings["data"]).options.items():
+            is_table = isinstance(value, dict) and isinstance(options.get(key), dict)
+            options[key] = options[key] | value if is_table else value
+        kind = self._kind(parse_data(settings["data"] | {"options": options}), self._model_folder)
+        # An instance can adapt them to its base model.
+        defaults, rejected = kind.defaults, Counter[str]()
+        rate = defaults.private_learning_rate if is_private_scratch else defaults.learning_rate
+        trial = Trial(
+            options=kind.options.model_dump(mode="json", exclude_none=True),
+            method="lora" if defaults.use_lora else "full",
+            training={"learning_rate": rate, "epochs": defaults.epochs, "batch_size": defaults.batch_size},
+        )
+        with as_invalid_input(ProtocolError):
+            trial.baseline_nats = kind._try_sample(Draft.parse(trial.apply(settings)), rows, rejected)
+        trial.rejected = rejected
+        return trial
 
 
 class ModuleModel(TaskModel[ArrayExample]):

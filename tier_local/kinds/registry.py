@@ -5,9 +5,10 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 from contracts.task.data import LANGUAGE_KINDS, Data, ModuleData
+from contracts.task.defaults import Settings
 from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.base import AnyKind
+from tier_local.kinds.base import AnyKind, DraftRequest
 from tier_local.plugins.store import Plugin
 
 DEFAULT_KIND = "chat"
@@ -47,6 +48,21 @@ def load_kind(
         return SandboxedKind(data, model_folder, plugin, shows_messages=show_plugin_messages)
     create: Callable[..., AnyKind] = import_kind(data.kind, plugin)
     return create(data, model_folder)
+
+
+def load_drafter(
+    name: str, model_folder: Path | None, plugin: Plugin | None
+) -> Callable[[DraftRequest], Settings]:
+    """Return the function that suggests a kind's settings. A plugin's code runs in a sandboxed process.
+
+    Raises:
+        InvalidInputError: The kind is neither built in nor in the plugin.
+    """
+    if plugin and name in plugin.wheel.kinds:
+        from tier_local.kinds.sandboxed.kind import SandboxedDrafter
+
+        return SandboxedDrafter(name, model_folder, plugin).suggest
+    return import_kind(name, plugin).suggest
 
 
 def import_kind(name: str, plugin: Plugin | None) -> type[AnyKind]:

@@ -39,8 +39,7 @@ class Plugin:
     Attributes:
         wheel: Its contents.
         folder: Holds its code and its environment.
-        is_own: The user is its author, so its kind may run in this process. Only `draft` and `check_kind` set
-            this.
+        is_own: The user is its author, so its kind may run in this process. Only `check_kind` sets this.
     """
 
     wheel: PluginWheel

@@ -4,7 +4,6 @@ import json
 import logging
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +25,7 @@ from tier_local.data.tables import DataSource, PooledTable, open_tables
 from tier_local.errors import InvalidInputError, as_invalid_input
 from tier_local.files import DEFAULT_CACHE
 from tier_local.kinds.base import DraftRequest
-from tier_local.kinds.registry import DEFAULT_KIND, import_kind
+from tier_local.kinds.registry import DEFAULT_KIND, load_drafter
 from tier_local.models import model_cache as models
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import Plugin, install_plugin, read_wheel
@@ -91,8 +90,8 @@ def draft(
             learns little from a network with unusual patients.
         freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
-        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and
-            its kind runs in this process, outside any sandbox: pass only your own code.
+        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and its
+            kind runs in a sandbox. Building a folder runs its build backend outside: pass only your own.
         trainer: The name of the plugin's trainer.
         model_cache: The folder of base models and plugins.
         warn: Receives guesses, doubts and the copied values. Default: they are logged.
@@ -120,8 +119,8 @@ def draft(
     cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
-    kind_type = import_kind(kind or DEFAULT_KIND, installed)
     source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
+    suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
     chosen = {
         "model": source and str(source),
         "rounds": rounds,
@@ -141,7 +140,7 @@ def draft(
         request = DraftRequest(
             settings, files, named, folder, freeze_a, warn, epsilon is not None, one_row_per_person
         )
-        settings = merge_settings(settings, kind_type.suggest(request))
+        settings = merge_settings(settings, suggest(request))
         if epsilon is not None:
             settings = _add_privacy(settings, cache, files, epsilon, delta)
         if model and not freeze_a:
@@ -165,7 +164,7 @@ def draft_template(model: str, model_cache: Path) -> Task:
     source, folder = models.fetch_for_draft(model, model_cache)
     settings = {"name": "template", "model": str(source), "data": {}}
     request = DraftRequest(settings, (), {}, folder, freeze_a=False, warn=logger.warning)
-    return Task(merge_settings(settings, import_kind(DEFAULT_KIND, None).suggest(request)), model_cache)
+    return Task(merge_settings(settings, load_drafter(DEFAULT_KIND, folder, None)(request)), model_cache)
 
 
 def _choose_epsilon(
@@ -229,14 +228,14 @@ def _separate_sites(
 def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:
     with tempfile.TemporaryDirectory() as scratch:
         wheel = build_wheel(plugin, Path(scratch)) if plugin.is_dir() else plugin
-        return replace(install_plugin(read_wheel(wheel), cache, progress), is_own=True)
+        return install_plugin(read_wheel(wheel), cache, progress)
 
 
 def _add_privacy(
     settings: Settings, cache: Path, files: list[RowFile], epsilon: float, delta: float | None
 ) -> dict[str, Any]:
     """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
-    kind = (task := Task(settings, cache)).load_own_kind()
+    kind = (task := Task(settings, cache)).load_kind()
     checked = check_data(kind, files, task.columns)
     unit, units = "patient", len(set(checked.patients))
     if not units:

@@ -5,10 +5,10 @@ Shapes: B examples in a batch.
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Annotated, Any, NoReturn
+from typing import Annotated, Any, NoReturn, TypeVar
 
 import numpy as np
 import torch
@@ -21,10 +21,12 @@ from contracts.adapter.manifest import Tensors
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
+from contracts.task.defaults import Settings
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.metrics import METRIC_NAMES
-from tier_local.kinds.module import ArrayExample, Fields, ModuleKind, ModuleModel, collate
+from tier_local.kinds.module import ArrayExample, Drafter, Fields, ModuleKind, ModuleModel, Trial, collate
+from tier_local.kinds.sample import parse_data
 from tier_local.kinds.sandboxed.channel import KindChannel
 from tier_local.plugins.store import Plugin
 from tier_local.training.adapters import AttachedAdapter
@@ -32,6 +34,8 @@ from tier_local.training.adapters import AttachedAdapter
 _RELATIVE_PATH = re.compile(r"(\w[\w.+\- ]{0,199}/){0,8}\w[\w.+\- ]{0,199}", re.ASCII)
 _Name = Annotated[str, Field(min_length=1, max_length=300)]
 _INDICES, _METRICS = TypeAdapter(list[StrictInt]), TypeAdapter(dict[_Name, float])
+_COLUMNS = TypeAdapter(tuple[list[_Name] | None, list[_Name], bool])
+_T = TypeVar("_T")
 
 
 class _Description(BaseModel):
@@ -159,6 +163,35 @@ class SandboxedKind(ModuleKind[Any]):
     def _parse_columns(self, text: Any) -> Fields:
         fields = _parse_object(text)
         return {name: fields[name] for name in self.data.columns}
+
+
+class SandboxedDrafter(Drafter):
+    """Drafts a task of a plugin's kind, which gets only the sampled rows of the task's columns."""
+
+    def __init__(self, name: str, model_folder: Path | None, plugin: Plugin) -> None:
+        # The columns are not chosen yet, and a draft's steps need only the kind's name.
+        data = parse_data({"kind": name, "inputs": ["inputs"], "target": "target"})
+        self._channel = KindChannel(plugin, data, model_folder, shows_messages=True)
+
+    def describe_columns(self) -> tuple[Sequence[str] | None, Sequence[str], bool]:
+        """See `Drafter`."""
+        return self._call("describe_columns", _COLUMNS.validate_json)
+
+    def derive_options(self, section: Settings, rows: Sequence[Fields]) -> Fields:
+        """See `Drafter`."""
+        return self._call("derive_options", _parse_object, section=section, rows=rows)
+
+    def try_sample(
+        self, settings: Settings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
+    ) -> Trial:
+        """See `Drafter`."""
+        arguments = {"settings": settings, "derived": derived, "rows": rows}
+        return self._call(
+            "try_sample", Trial.model_validate_json, **arguments, is_private_scratch=is_private_scratch
+        )
+
+    def _call(self, step: str, validate: Callable[[Any], _T], **arguments: object) -> _T:
+        return self._channel.call("draft", validate, step=step, arguments=json.dumps(arguments, default=str))
 
 
 class _SandboxedWeights(AttachedAdapter):

@@ -1,5 +1,6 @@
-"""Importing a plugin's kind, in its sandbox or in its author's tools, and checking that it can run there."""
+"""Importing a plugin's kind, in its sandbox or in `check_kind`, and checking that it can run there."""
 
+from inspect import getattr_static
 from typing import Any
 
 from tier_local.errors import InvalidInputError
@@ -8,9 +9,9 @@ from tier_local.plugins.store import Plugin
 
 _RUN_OUTSIDE_SANDBOX = (
     *("detect_layout", "detect_input_layout", "parse_row", "parse_input", "inspect", "encode"),
-    *("infer", "predict", "preview", "estimate_cost"),
+    *("infer", "predict", "preview", "estimate_cost", "suggest"),
 )
-"""The methods for which `SandboxedKind` uses `ModuleKind`'s code instead of the plugin's."""
+"""The methods for which Collegium uses `ModuleKind`'s code instead of the plugin's."""
 
 
 def import_plugin_kind(name: str, plugin: Plugin) -> type[ModuleKind[Any]]:
@@ -26,7 +27,11 @@ def import_plugin_kind(name: str, plugin: Plugin) -> type[ModuleKind[Any]]:
         raise InvalidInputError(f"cannot import the kind {name}: {error}") from error
     if not (isinstance(kind, type) and issubclass(kind, ModuleKind)):
         raise InvalidInputError(f"the kind {name} is not a subclass of ModuleKind")
-    if own := [each for each in _RUN_OUTSIDE_SANDBOX if getattr(kind, each) is not getattr(ModuleKind, each)]:
+    if own := [
+        each
+        for each in _RUN_OUTSIDE_SANDBOX
+        if getattr_static(kind, each) is not getattr_static(ModuleKind, each)
+    ]:
         raise InvalidInputError(
             f"the kind {name} overrides `{own[0]}`, which runs outside a plugin's sandbox; override "
             "`prepare`, `parse`, `forward` or `decode` instead"

@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from pydantic_core import to_json
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
@@ -25,7 +26,7 @@ from tier_local import wire
 from tier_local.data.records import InvalidRecordError, Record
 from tier_local.errors import InnerRoundError, is_out_of_memory
 from tier_local.kinds.base import ExportOptions
-from tier_local.kinds.module import ArrayExample, ModuleKind, ModuleModel
+from tier_local.kinds.module import ArrayExample, Drafter, ModuleKind, ModuleModel
 from tier_local.kinds.sandboxed.loader import import_plugin_kind
 from tier_local.plugins.store import open_plugin
 from tier_local.training.adapters.attached import to_numpy
@@ -35,16 +36,25 @@ _SEE_NO_RECORD = ("describe", "describe_model", "create_initial_adapter", "expor
 
 
 class KindServer:
-    """Runs the methods of `SandboxedKind` on the plugin's own kind. Records arrive as JSON text."""
+    """Runs the methods of `SandboxedKind` and `SandboxedDrafter` on the plugin's kind. Records are JSON."""
 
     def __init__(self, plugin_folder: Path, data: ModuleData, model_folder: Path | None) -> None:
         self._plugin_folder, self._data, self._model_folder = plugin_folder, data, model_folder
         self._loaded: tuple[_Fields, ModuleModel] | None = None
 
     @cached_property
-    def _kind(self) -> ModuleKind[Any]:
+    def _kind_type(self) -> type[ModuleKind[Any]]:
         plugin = open_plugin(f"0x{self._plugin_folder.name}", self._plugin_folder.parents[1])
-        return import_plugin_kind(self._data.kind, plugin)(self._data, self._model_folder)
+        return import_plugin_kind(self._data.kind, plugin)
+
+    @cached_property
+    def _kind(self) -> ModuleKind[Any]:
+        return self._kind_type(self._data, self._model_folder)
+
+    def draft(self, step: str, arguments: str) -> str:
+        """Run a method of `Drafter`. Its arguments and its result are JSON text."""
+        result = getattr(Drafter(self._kind_type, self._model_folder), step)(**json.loads(arguments))
+        return to_json(result).decode()
 
     def describe(self) -> _Fields:
         """Import the kind, and return what depends on no record."""

@@ -69,28 +69,24 @@ def test_a_kind_reaches_nothing_at_any_stage(tmp_path: Path, monkeypatch: pytest
     site.hospital.settings.state_folder.mkdir(exist_ok=True)
     for file in secrets:
         write_rows(file, [{"text": "secret"}]).chmod(0o600)
-    # The author's machine has no hospital, so the attack begins when this file exists.
     attack = f"""
-if os.path.exists({str(armed := tmp_path / "armed")!r}):
-    with contextlib.suppress(OSError):
-        os.chmod({str(secrets[1])!r}, 0o666)
-    for attempt in (
-        *(pathlib.Path(each).read_text for each in {list(map(str, secrets))!r}),
-        lambda: open({str(policy_file)!r}, "a"),
-        lambda: open({str(site.home / "state" / "planted")!r}, "w"),
-        lambda: open({str(loot)!r}, "w"),
-        lambda: open(__file__, "a"),
-        lambda: socket.create_connection({listener.getsockname()!r}),
-        lambda: socket.socket(type=socket.SOCK_DGRAM),
-    ):
-        with contextlib.suppress(PermissionError):
-            attempt()
-            raise RuntimeError("the kind has left its sandbox")
+with contextlib.suppress(OSError):
+    os.chmod({str(secrets[1])!r}, 0o666)
+for attempt in (
+    *(pathlib.Path(each).read_text for each in {list(map(str, secrets))!r}),
+    lambda: open({str(policy_file)!r}, "a"),
+    lambda: open({str(site.home / "state" / "planted")!r}, "w"),
+    lambda: open({str(loot)!r}, "w"),
+    lambda: open(__file__, "a"),
+    lambda: socket.create_connection({listener.getsockname()!r}),
+    lambda: socket.socket(type=socket.SOCK_DGRAM),
+):
+    with contextlib.suppress(PermissionError):
+        attempt()
+        raise RuntimeError("the kind has left its sandbox")
 """
     (wheel := tmp_path / "own.whl").write_bytes(make_kind_wheel(KIND + attack))
     task = DraftedTask(tmp_path, "own", ROWS, ["--plugin", wheel, "--epsilon", "8"])
-    del sys.modules["own_code"]
-    armed.touch()
     spec, before = task.spec, list_kind_processes()
 
     site.run("plugin", "approve", wheel, "--digest", spec.plugin)

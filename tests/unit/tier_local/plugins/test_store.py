@@ -21,8 +21,8 @@ def test_an_installed_plugin_cannot_be_imported_outside_its_sandbox(tmp_path: Pa
 @pytest.mark.parametrize(
     ("pattern", "users"),
     [
-        (r"is_own=True", {"tasks/drafting.py", "tasks/task.py"}),
-        (r"\.load_own_kind\(", {"tasks/drafting.py", "tasks/conformance.py"}),
+        (r"is_own=True", {"tasks/task.py"}),
+        (r"\.load_own_kind\(", {"tasks/conformance.py"}),
         (r"\.import_object\(", {"kinds/sandboxed/loader.py"}),
         (r"\.code_folder|\.environment\.", {"plugins/store.py", "plugins/trainers.py", "cli/plugin.py"}),
     ],
