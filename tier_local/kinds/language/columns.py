@@ -49,6 +49,9 @@ _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[
 _COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
 _TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
+_PREFERENCE_LABELS = frozenset(("label", "ktotag"))
+"""The columns in which TRL and LLaMA-Factory mark a completion as good or bad."""
+_MEDIA_COLUMNS = frozenset(("image", "images", "audio", "audios", "video", "videos"))
 
 
 def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
@@ -96,7 +99,7 @@ def detect_columns(
 
     Raises:
         InvalidInputError: No row is readable, a named column is missing, or there are neither messages nor a
-            prompt and a completion.
+            prompt and a completion. Or the file holds preference data, or conversations with images.
     """
     rows = Header(file).rows
     # Scan all rows, because files are often concatenated.
@@ -105,6 +108,8 @@ def detect_columns(
     finder.use_named(file.path, named, optional=() if with_target else _TARGET_ROLES)
     finder.find()
     columns = _refine_by_values({role: names for role, names in finder.columns.items() if names}, named, rows)
+    if with_target:
+        _refuse_unsupported_data(file, columns, named)
     is_known = any(roles <= columns.keys() for roles in _COMPLETE_ROLES)
     is_known |= "prompt" in columns and not with_target
     # A single object is probably pandas' column-oriented JSON, or records nested under a key.
@@ -123,6 +128,33 @@ def detect_columns(
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}
     return columns, tuple(dict.fromkeys(name for fields in rows for name in fields if name not in used))
+
+
+def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) -> None:
+    """Refuse formats whose other columns change what the prompt or the completion means."""
+    used = {simplify_name(name.partition(".")[0]) for names in columns.values() for name in names}
+    is_rated = "messages" in columns or "completion" in used
+    for fields in (row.fields for row in file.rows() if isinstance(row.fields, Mapping)):
+        filled = {simplify_name(name): value for name, value in fields.items() if has_value(value)}
+        unused = filled.keys() - used
+        if {"chosen", "rejected"} <= unused and "completion" not in named:
+            raise InvalidInputError(
+                f"{file.path} holds preference pairs (chosen, rejected), and preference training is not "
+                "supported; to learn only the chosen completions, pass --column completion=chosen"
+            )
+        for name in sorted(unused & _PREFERENCE_LABELS):
+            if is_rated and str(filled[name]).casefold() in ("false", "0", "0.0"):
+                raise InvalidInputError(
+                    f"{file.path} holds preference data: its column {name!r} marks some completions as bad, "
+                    "and they would be learnt as good ones; remove those rows, or rename the column if it "
+                    "means something else"
+                )
+        for name in sorted(unused & _MEDIA_COLUMNS):
+            if "messages" in columns and filled[name] != []:
+                raise InvalidInputError(
+                    f"{file.path} has conversations with {name}, but a language task learns only text; "
+                    "remove that column if the text stands on its own"
+                )
 
 
 def _refine_by_values(found: Columns, named: Columns, rows: Sequence[Mapping[str, Any]]) -> Columns:

@@ -42,6 +42,7 @@ _REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
 _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
 _WEIGHT_KEYS = ("weight", "train", "loss")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
+_MEDIA = re.compile("image|audio|video")
 _NO_LABELS = "none"
 _SYNTHETIC = {
     "system": "You help the doctors of a hospital.",
@@ -325,6 +326,12 @@ def _is_text(part: object) -> bool:
     return isinstance(part, Mapping) and part.get("type", "text") == "text" and "text" in part
 
 
+def _is_media(part: object) -> bool:
+    # Arrow gives every part every key, with None for those that it lacks.
+    names = (part.get("type"), *(key for key in part if part[key])) if isinstance(part, Mapping) else ()
+    return any(_MEDIA.search(str(name)) for name in names)
+
+
 def _has_turns(value: object) -> bool:
     """Return whether the value is a list of messages, as opposed to text or a list of strings."""
     return isinstance(value, list) and any(isinstance(part, Mapping) for part in value)
@@ -346,6 +353,8 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
     role, content = (
         next((message[key] for key in keys if key in message), None) for keys in (_ROLE_KEYS, _CONTENT_KEYS)
     )
+    if message.get("images") or (isinstance(content, list) and any(map(_is_media, content))):
+        raise InvalidRecordError(field, "images, audio and video in messages are not supported")
     turn = _turn(role, content)
     is_learnt = turn["role"] == "assistant"
     if turn["role"] in ("tool", "function") or any(map(message.get, _TOOL_KEYS)):

@@ -83,6 +83,45 @@ def test_content_may_be_a_list_of_parts(tmp_path: Path) -> None:
     assert convert_row(tmp_path, row, CHAT)["messages"] == [*BRIEF, *MESSAGES]
 
 
+PAIR = {"prompt": "Why?", "chosen": "So.", "rejected": "No idea."}
+RATED = {"prompt": "Why?", "completion": "So."}
+
+
+@pytest.mark.parametrize(
+    ("row", "beside", "name"),
+    [
+        (PAIR, None, "preference"),
+        (PAIR | {"messages": MESSAGES}, None, "preference"),
+        (RATED | {"label": True}, RATED | {"label": False}, "preference"),
+        (RATED | {"label": "1"}, RATED | {"label": "0"}, "preference"),
+        ({"messages": MESSAGES, "kto_tag": False}, None, "preference"),
+        ({"messages": MESSAGES, "images": []}, {"messages": MESSAGES, "images": ["x.png"]}, "images"),
+    ],
+)
+def test_data_that_would_be_learnt_wrongly_is_refused(
+    tmp_path: Path, row: Any, beside: Any, name: str
+) -> None:
+    with pytest.raises(InvalidInputError, match=name):
+        convert_row(tmp_path, row, CHAT, beside=beside)
+
+
+def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
+    assert convert_row(tmp_path, PAIR, CHAT, "completion=chosen") == {"messages": MESSAGES}
+    assert convert_row(tmp_path, RATED | {"label": True}, CHAT) == {"messages": MESSAGES}
+    assert convert_row(tmp_path, {"text": "Why?", "label": "0"}, CHAT)["messages"][1]["content"] == "0"
+
+
+@pytest.mark.parametrize(
+    "part", [{"type": "image", "text": None}, {"type": "image_url", "image_url": {}}, {"image": "x.png"}]
+)
+def test_an_image_in_a_message_is_rejected(tmp_path: Path, part: Any) -> None:
+    text = {"type": "text", "text": "Why?", "image": None}
+    rows = [{"messages": [{"role": "user", "content": each}, MESSAGES[1]]} for each in ([text], [part, text])]
+    assert convert_row(tmp_path, rows[0], CHAT) == {"messages": MESSAGES}
+    with pytest.raises(InvalidRecordError, match="images"):
+        convert_row(tmp_path, rows[1], CHAT)
+
+
 def test_explicit_column_mapping_is_used(tmp_path: Path) -> None:
     row = {"Frage": "Why?", "Antwort": "So.", "Station": "skin", "prompt": "other", "messages": "other"}
     in_wards = ChatData(kind="chat", max_tokens=8, strata=("heart", "skin"))
