@@ -58,7 +58,10 @@ def evaluate(
     ] = None,
     compare: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME=FILE", help="Another adapter of the same task. Repeatable."),
+        typer.Option(
+            metavar="NAME=PATH",
+            help="Another adapter with the task's settings: a PEFT folder, a run or a file. Repeatable.",
+        ),
     ] = None,
     column: ColumnOption = None,
     medical_set: Annotated[

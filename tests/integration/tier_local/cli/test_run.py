@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from peft import AutoPeftModelForCausalLM
 from typer.testing import CliRunner
 
 from contracts.task import TaskSpec
@@ -25,6 +26,7 @@ from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tier_local.cli import run as cli
 from tier_local.data.records import read_records
+from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.models import model_cache
@@ -156,6 +158,25 @@ def test_classification_is_compared_with_the_majority_baseline(
     assert zero["accuracy"]["difference"] == pytest.approx(
         {"value": 0, "low": -0.126, "high": 0.126}, abs=1e-3
     )
+
+
+def test_a_peft_folder_or_a_run_is_compared_unless_its_settings_differ(
+    trained_task: TrainedTask, tmp_path: Path
+) -> None:
+    run = Run.load(trained_task.run, trained_task.cache)
+    exported = run.export(tmp_path / "export", base=str(trained_task.model))
+    AutoPeftModelForCausalLM.from_pretrained(exported).save_pretrained(mine := tmp_path / "mine")
+    rows = [{"prompt": f"Case {number}?", "completion": COMPLETION} for number in range(4)]
+    evaluate = partial(run.evaluate, rows, num_generated=0, intervals=False)
+    models = evaluate(compare={"peft": mine, "run": trained_task.run}).models
+    losses = [models[name]["loss_nats"].value for name in ("federated", "peft", "run", "base")]
+    assert losses[0] == losses[1] == losses[2] != losses[3]
+    config = json.loads((mine / "adapter_config.json").read_text())
+    (mine / "adapter_config.json").write_text(json.dumps(config | {"lora_alpha": 3}))
+    with pytest.raises(InvalidInputError, match="lora_alpha"):
+        evaluate(compare={"peft": mine})
+    with pytest.raises(InvalidInputError, match="adapter_model"):
+        evaluate(compare={"empty": tmp_path})
 
 
 def test_a_medical_set_is_scored_both_ways(trained_task: TrainedTask, tmp_path: Path) -> None:
