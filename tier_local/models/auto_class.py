@@ -1,7 +1,8 @@
 """Selection of the Transformers auto class that loads a base model.
 
-Transformers registers some vision-language models as causal language models (Gemma 3) and others not (Mistral
-Small 3.1). With text-only input, both kinds behave as one.
+A vision-language model is loaded whole, as the class that it was published with. Given only text, it behaves
+as a causal language model. Its text-only class has other tensor names, so an adapter of that class would not
+fit the published model.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
     """Return the name of the `AutoModel…` class that loads a model with this configuration.
 
     Raises:
-        InvalidInputError: The model neither is nor contains a causal language model.
+        InvalidInputError: The model neither is nor contains a causal language model, or has an encoder.
     """
     from transformers.models.auto.modeling_auto import (
         MODEL_FOR_CAUSAL_LM_MAPPING,
@@ -51,11 +52,16 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
         raise InvalidInputError(
             f"{config.model_type} is an encoder, not a causal language model; draft its task with --kind"
         )
-    if type(config) in MODEL_FOR_CAUSAL_LM_MAPPING:
+    if getattr(config, "is_encoder_decoder", False):
+        # Transformers would load its decoder alone.
+        raise InvalidInputError(
+            f"{config.model_type} is an encoder-decoder model, which cannot be trained whole; use a "
+            "decoder-only model"
+        )
+    causal = MODEL_FOR_CAUSAL_LM_MAPPING.get(type(config), None)
+    multimodal = MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING.get(type(config), None)
+    if causal and (multimodal in (None, causal) or causal.__name__ in (config.architectures or ())):
         return "AutoModelForCausalLM"
-    if (
-        type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING
-        and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
-    ):
+    if multimodal and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING:
         return "AutoModelForImageTextToText"
     raise InvalidInputError(f"{config.model_type} is not a causal language model in Transformers")

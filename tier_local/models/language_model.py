@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -32,12 +33,6 @@ if TYPE_CHECKING:
 
 ARCHITECTURE_ERRORS = (RuntimeError, ValueError, TypeError, AttributeError, LookupError)
 """What a model may raise when it is called in a way that its architecture does not support."""
-_DTYPE = {
-    "float32": torch.float32,
-    "bfloat16": torch.bfloat16,
-    "float16": torch.float16,
-    "nf4": torch.bfloat16,
-}
 
 
 def load_model(
@@ -67,15 +62,13 @@ def load_model(
         {Feature.FLASH_ATTENTION: uses_flash, Feature.FLOAT32: precision == "float32"}
     ):
         raise InvalidInputError(str(conflict))
-    options: dict[str, Any] = {"quantization_config": _nf4_config()} if precision == "nf4" else {}
+    options = build_precision_options(folder, precision)
     config = load_config(folder)
     disable_dropout(config)
     if attn_implementation is not None:
         options["attn_implementation"] = attn_implementation
     try:
-        return _from_pretrained(
-            folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options
-        )
+        return _from_pretrained(folder, config=config, device_map={"": device}, **options)
     except ValueError as error:
         # Transformers has no exception class for this.
         if attn_implementation is None or "does not support" not in str(error):
@@ -84,6 +77,29 @@ def load_model(
             f"{config.model_type} models do not support {attn_implementation}; "
             "choose another attn_implementation"
         ) from error
+
+
+def build_precision_options(folder: Path, precision: Precision) -> dict[str, Any]:
+    """Return the arguments of `from_pretrained` for a precision, as plain values that a model card can show.
+
+    Raises:
+        InvalidInputError: `precision` is `nf4` and bitsandbytes is not installed.
+    """
+    if precision != "nf4":
+        return {"dtype": precision}
+    if find_spec("bitsandbytes") is None:
+        raise InvalidInputError("the precision nf4 needs bitsandbytes at the site: install collegium[nf4]")
+    if getattr(load_config(folder), "quantization_config", None):
+        # It was published in quantized form, and brings its own settings.
+        return {"dtype": "bfloat16"}
+    quantization = {
+        "quant_method": "bitsandbytes",
+        "load_in_4bit": True,
+        "bnb_4bit_quant_type": "nf4",
+        "bnb_4bit_use_double_quant": True,
+        "bnb_4bit_compute_dtype": "bfloat16",
+    }
+    return {"dtype": "bfloat16", "quantization_config": quantization}
 
 
 def load_model_as_stored(folder: Path) -> PreTrainedModel:
@@ -109,9 +125,7 @@ def load_model_for_merging(folder: Path, precision: Precision) -> PreTrainedMode
     if not getattr(model, "is_quantized", False):
         if precision != "nf4":
             return model
-        model = _from_pretrained(
-            folder, dtype=_DTYPE[precision], device_map={"": "cpu"}, quantization_config=_nf4_config()
-        )
+        model = _from_pretrained(folder, device_map={"": "cpu"}, **build_precision_options(folder, precision))
     _dequantize(model)
     return model
 
@@ -193,9 +207,9 @@ def _configure_4bit_layer(layer: Any) -> None:
 def get_decoder(model: PreTrainedModel) -> nn.Module:
     """Return the part of a language model below its LM head. Raises `InvalidInputError` if it has none."""
     decoder: nn.Module = model.get_decoder()
-    if decoder is model:
-        # Llama 4's `get_decoder` looks up the wrong attribute.
-        decoder = getattr(model, "model", model)
+    if model.get_output_embeddings() in decoder.children():
+        # Llama 4's `get_decoder` looks up the wrong attribute, and returns the module that has the head.
+        decoder = getattr(decoder, "model", model)
     if decoder is model:
         raise InvalidInputError(
             f"cannot separate the decoder of this {type(model).__name__} from its LM head"
@@ -341,20 +355,3 @@ class _ModuleFinished(Exception):  # noqa: N818 (control flow, not an error)
 
 def _stop(module: nn.Module, _args: tuple[Any, ...], output: object) -> None:
     raise _ModuleFinished(module, output)
-
-
-def _nf4_config() -> object:
-    try:
-        import bitsandbytes  # noqa: F401
-    except ImportError as error:
-        raise InvalidInputError(
-            "the precision nf4 needs bitsandbytes at the site: install collegium[nf4]"
-        ) from error
-    from transformers import BitsAndBytesConfig
-
-    return BitsAndBytesConfig(
-        load_in_4bit=True,
-        bnb_4bit_quant_type="nf4",
-        bnb_4bit_use_double_quant=True,
-        bnb_4bit_compute_dtype=torch.bfloat16,
-    )

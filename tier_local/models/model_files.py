@@ -1,8 +1,8 @@
 """The files that make up a base model, and the digest that identifies them.
 
-A model is a folder in `save_pretrained` format: safetensors weights, config, tokenizer and chat template.
-These files and the licences are copied into the cache, and only that copy is loaded. Pickled weights and
-remote code are never used.
+A model is a folder in `save_pretrained` format: safetensors weights, config, tokenizer, chat template and
+processor settings. These files and the licences are copied into the cache, and only that copy is loaded.
+Pickled weights and remote code are never used.
 
 The digest is the SHA-256 of canonical JSON (RFC 8785) that maps the name of *every* file in the copy to its
 SHA-256, because the set of files that Transformers and PEFT read changes between versions. Subfolders, and
@@ -45,6 +45,9 @@ SMALL_FILES = (
     "tokenizer.model",
     "chat_template.jinja",
     PROCESSOR_TEMPLATE_FILE,
+    IMAGE_PROCESSOR_FILE,
+    "video_preprocessor_config.json",
+    "processor_config.json",
 )
 _TOKENIZER_FILES = (TOKENIZER_FILE, "tokenizer.model", "vocab.json", "vocab.txt")
 _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")
@@ -57,7 +60,7 @@ _TOKENIZER_PATH_KEYS = {"vocab", "merges", "tokenizer_object"}
 
 
 def list_model_files(folder: Path) -> tuple[str, ...]:
-    """Return the sorted names of the weight, config and tokenizer files in `folder`.
+    """Return the sorted names of the weight, config, tokenizer and processor files in `folder`.
 
     Raises:
         InvalidInputError: The config, the tokenizer or safetensors weights are missing.
@@ -71,13 +74,11 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
         raise InvalidInputError(f"{folder} is not a model folder: it has no {CONFIG_FILE}")
     weights = tuple(_weight_files(folder))
     small = tuple(name for name in SMALL_FILES if (folder / name).is_file())
-    if not set(small) & set(_TOKENIZER_FILES):
-        if not (folder / IMAGE_PROCESSOR_FILE).is_file():
-            raise InvalidInputError(
-                f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed, or for an image model "
-                f"{IMAGE_PROCESSOR_FILE}"
-            )
-        small += (IMAGE_PROCESSOR_FILE,)
+    if not set(small) & {*_TOKENIZER_FILES, IMAGE_PROCESSOR_FILE}:
+        raise InvalidInputError(
+            f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed, or for an image model "
+            f"{IMAGE_PROCESSOR_FILE}"
+        )
     return tuple(sorted((*weights, *small)))
 
 

@@ -18,7 +18,6 @@ from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.models.auto_class import is_encoder, load_config, resolve_auto_class
 from tier_local.models.model_files import (
     CONFIG_FILE,
-    IMAGE_PROCESSOR_FILE,
     INDEX_FILE,
     SMALL_FILES,
     WEIGHTS_FILE,
@@ -95,7 +94,7 @@ def _from_hub(source: HubSource, target: Path) -> None:
         def fetched(file: str) -> bool:
             return _download_file(source.name, file, revision=source.revision, local_dir=folder) is not None
 
-        for name in (*SMALL_FILES, IMAGE_PROCESSOR_FILE, *_LICENCES):
+        for name in (*SMALL_FILES, *_LICENCES):
             fetched(name)
         # Check first, because downloading the weights can take hours.
         _require_known_architecture(folder)

@@ -47,8 +47,8 @@ PAD = -1
 _SPLIT_MARKER = "\ufdd0"
 """Marks where text is split for tokenization. A Unicode noncharacter, reserved for internal use."""
 _DATE = "2026-01-01"
-_FIXED_DATE_MACRO = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
-"""Pins the date that some templates insert, so that every site renders the same text on every day."""
+_FIXED_DATE = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}{{% set date_string = '{_DATE}' %}}"
+"""Pins the date that some templates insert, so that sites and exports render the same text on every day."""
 _PLACEHOLDER = "\ufdd1"
 """Stands for a completion, to find where the template puts it."""
 _PROBE = "x"
@@ -147,11 +147,12 @@ class Encoder(RecordEncoder[Example]):
     def __init__(self, tokenizer: PreTrainedTokenizerFast, data: Data) -> None:
         data = require_language_data(data)
         self._tokenizer, self.data = tokenizer, data
-        self._template = (
-            _FIXED_DATE_MACRO + get_chat_template(tokenizer, reasoning=uses_reasoning(data))
+        self.chat_template = (
+            _FIXED_DATE + get_chat_template(tokenizer, reasoning=uses_reasoning(data))
             if data.template == "model"
             else None
         )
+        """The Jinja template that renders a conversation; None if messages are joined as plain text."""
         self._control = re.compile("|".join(map(re.escape, get_control_tokens(tokenizer))) or r"(?!)")
         first = tokenizer("").input_ids[:1]
         self._bos_prefix = first if first == [tokenizer.bos_token_id] else []
@@ -346,7 +347,7 @@ class Encoder(RecordEncoder[Example]):
 
     def _prepare_message(self, message: Message) -> dict[str, str]:
         reasoning, content = "", message.content
-        if message.role == "assistant" and has_reasoning_markup(self._template or ""):
+        if message.role == "assistant" and has_reasoning_markup(self.chat_template or ""):
             reasoning, content = split_reasoning(content)
         # Templates differ in the field that they read.
         fields = dict.fromkeys(
@@ -364,15 +365,14 @@ class Encoder(RecordEncoder[Example]):
         return [_message("system", self.data.system), *messages]
 
     def _render(self, messages: list[dict[str, str]], add_generation_prompt: bool = False) -> str:
-        if self._template is None:
+        if self.chat_template is None:
             return "".join(f"{message['content']}\n" for message in messages)
         try:
             rendered: str = self._tokenizer.apply_chat_template(
                 messages,
-                chat_template=self._template,
+                chat_template=self.chat_template,
                 tokenize=False,
                 add_generation_prompt=add_generation_prompt,
-                date_string=_DATE,
             )
             return rendered
         except Exception as error:

@@ -5,6 +5,7 @@ Prompts are padded on the left, so that all completions start at the same positi
 Shapes: B batch size, T length of the longest prompt.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -19,6 +20,9 @@ from tier_local.kinds.language.encoding import PAD
 _BATCH_TOKENS = 16_384
 """Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
 _BATCH_ROWS = 64
+_LABEL_BIAS = 1000.0
+"""Exceeds any difference between logits, and leaves float32 enough digits to compare them."""
+_MAX_OFFSET = 200.0
 
 
 def build_streamer(tokenizer: PreTrainedTokenizerFast, on_text: Callable[[str], None]) -> TextStreamer:
@@ -81,6 +85,30 @@ def generate_completions(
         done += len(indices)
         progress(done, len(prompts))
     return completions
+
+
+def build_label_bias(
+    labels: Sequence[Sequence[int]], offsets_S: NDArray[np.float64] | None = None
+) -> list[list[Any]]:
+    """Return a `sequence_bias` for Transformers' `generate`, under which greedy decoding writes a label.
+
+    Wherever labels branch, the model's own logits choose among them.
+
+    Args:
+        labels: The token ids of each label. None may be a prefix of another.
+        offsets_S: A site's offset for each label's logit. Labels that share a token give it their mean odds.
+    """
+    odds_S = np.exp(np.zeros(len(labels)) if offsets_S is None else offsets_S.clip(-_MAX_OFFSET, _MAX_OFFSET))
+    branches = defaultdict[tuple[int, ...], list[float]](list)
+    for tokens, odds in zip(labels, odds_S, strict=True):
+        for length in range(1, len(tokens) + 1):
+            branches[tuple(tokens[:length])].append(odds)
+    biases: dict[tuple[int, ...], float] = {}
+    for prefix in sorted(branches, key=len):
+        # Going on with a label must beat starting another. `generate` adds the biases of all suffixes.
+        total = _LABEL_BIAS * len(prefix) + float(np.log(np.mean(branches[prefix])))
+        biases[prefix] = total - sum(biases.get(prefix[start:], 0.0) for start in range(1, len(prefix)))
+    return [[list(prefix), bias] for prefix, bias in biases.items()]
 
 
 def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) -> Iterator[list[int]]:

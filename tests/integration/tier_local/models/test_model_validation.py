@@ -104,6 +104,14 @@ def test_non_causal_model_is_rejected(tmp_path: Path) -> None:
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
 
 
+@pytest.mark.parametrize("family", ["whisper", "bart", "t5"])
+def test_encoder_decoder_is_rejected_by_its_config(family: str, tmp_path: Path) -> None:
+    random_llama.write(tmp_path / "made")
+    AutoConfig.for_model(family).save_pretrained(tmp_path / "made")
+    with pytest.raises(InvalidInputError, match=f"{family} is an encoder-decoder"):
+        model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+
+
 def test_encoder_is_cached_but_cannot_serve_as_a_causal_language_model(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")

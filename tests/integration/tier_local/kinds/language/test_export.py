@@ -1,6 +1,9 @@
 """Exports of every method match the trained model when loaded by PEFT and transformers alone."""
 
 import re
+import shutil
+from collections.abc import Callable
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
@@ -11,16 +14,20 @@ import torch
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
 
 from contracts.adapter.manifest import Manifest
+from contracts.digests import ZERO_DIGEST
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from contracts.task.base_model import BaseModelSpec, FolderSource
 from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
-from tests.support.chat_tokenizer import make_tokenizer
+from tests.support.chat_tokenizer import CHATML, make_tokenizer
 from tests.support.task_specs import changed, task_spec
 from tier_global.cli.hub_link import export_for_peft
-from tier_local.errors import InvalidInputError
+from tier_local.data.records import Message, Record
+from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.kinds import load_kind
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.language import export
 from tier_local.kinds.language.export import export_model
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model, load_model_as_stored
@@ -42,6 +49,25 @@ BEFORE_RECORDS: list[Adapter] = [
     PrefixTuning(method="prefix_tuning", num_virtual_tokens=4),
 ]
 FULL = FullFineTuning(method="full")
+VISION = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 1, "num_attention_heads": 4}
+MULTIMODAL: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+    "mistral3": ({"model_type": "mistral"}, VISION),
+    "gemma3": ({}, VISION | {"image_size": 28, "patch_size": 14}),
+    # These two also have a text-only class, whose tensors have other names.
+    "llama4": (
+        {"num_local_experts": 2, "intermediate_size_mlp": 64},
+        VISION | dict.fromkeys(("vision_output_dim", "projector_input_dim", "projector_output_dim"), 32),
+    ),
+    "qwen3_5": (
+        {
+            "linear_num_key_heads": 2,
+            "linear_num_value_heads": 2,
+            "linear_key_head_dim": 8,
+            "linear_value_head_dim": 8,
+        },
+        {"depth": 1, "hidden_size": 16, "intermediate_size": 16, "num_heads": 2, "out_hidden_size": 32},
+    ),
+}
 
 
 @pytest.fixture(scope="module")
@@ -118,12 +144,12 @@ def test_merge_into_a_4_bit_base_matches_the_trained_model(
     torch.manual_seed(1)
     AutoModelForCausalLM.from_config(config).save_pretrained(base)
     trained, quantized = Trained(WEIGHTS[0], base), load_model(base, "nf4", cpu)
-    spec = trained.spec
+    spec = changed(
+        trained.spec, base_model=trained.spec.base_model.model_dump(mode="json") | {"precision": "nf4"}
+    )
     if is_published_in_4_bits:
         base = tmp_path / "quantized"
         quantized.save_pretrained(base)
-    else:
-        spec = changed(spec, base_model=spec.base_model.model_dump(mode="json") | {"precision": "nf4"})
     make_tokenizer().save_pretrained(base)
     assert count_parameters(base) == quantized.num_parameters()
     plain = logits(quantized)
@@ -138,28 +164,106 @@ def test_merge_into_a_4_bit_base_matches_the_trained_model(
     assert (logits(merged) - expected).norm() < 0.1 * (plain - expected).norm()
 
 
-def test_vision_language_model_is_accepted_and_loads_as_its_card_says(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    text = TINY | {"vocab_size": 300, "model_type": "mistral", "head_dim": 8, "max_position_embeddings": 128}
-    vision = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 4, "num_attention_heads": 4}
-    config = AutoConfig.for_model("mistral3", text_config=text, vision_config=vision)
+def run_card(folder: Path, text: str = "Your prompt") -> dict[str, Any]:
+    """Run a model card's example, and return its variables."""
+    (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
+    names: dict[str, Any] = {}
+    with chdir(folder):
+        exec(code.replace("Your prompt", text), names)
+    return names
+
+
+@pytest.mark.parametrize("family", MULTIMODAL)
+def test_vision_language_model_is_exported_whole_as_its_published_class(family: str, tmp_path: Path) -> None:
+    text, vision = MULTIMODAL[family]
+    text = TINY | {"vocab_size": 300, "head_dim": 8, "max_position_embeddings": 128} | text
+    config = AutoConfig.for_model(family, text_config=text, vision_config=vision)
     base, adapter, merged = tmp_path / "base", tmp_path / "adapter", tmp_path / "merged"
     torch.manual_seed(1)
-    AutoModelForImageTextToText.from_config(config).save_pretrained(base)
+    (published := AutoModelForImageTextToText.from_config(config)).save_pretrained(base)
     make_tokenizer().save_pretrained(base)
-    model_cache.resolve_source(str(base), tmp_path / "cache")
-    trained = Trained(WEIGHTS[0], base)
-    assert all(".language_model." in name for name in trained.tensors)
+    (base / "preprocessor_config.json").write_text('{"size": 28}')
+    source = model_cache.resolve_source(str(base), cache := tmp_path / "cache")
+    cached = model_cache.find(
+        model_cache.pin_digest(BaseModelSpec(source=source, digest=ZERO_DIGEST), cache), cache
+    )
+    trained = Trained(WEIGHTS[0], cached)
     adapter.mkdir()
-    export_model(trained.spec, trained.tensors, base, ExportOptions(str(base)), adapter)
-    export_model(trained.spec, trained.tensors, base, ExportOptions(), merged)
-    for folder in (adapter, merged):
-        monkeypatch.chdir(folder)
-        (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
-        names: dict[str, Any] = {}
-        exec(code, names)
-        torch.testing.assert_close(logits(names["model"]), trained.logits, atol=1e-4, rtol=1e-4)
+    export_model(trained.spec, trained.tensors, cached, ExportOptions(str(base)), adapter)
+    export_model(trained.spec, trained.tensors, cached, ExportOptions(), merged)
+    on_published = peft.PeftModel.from_pretrained(published.eval(), adapter)
+    for loaded in (on_published, run_card(adapter)["model"], run_card(merged)["model"]):
+        torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
+    assert count_parameters(merged) == count_parameters(base)
+    assert (merged / "preprocessor_config.json").read_text() == '{"size": 28}'
+
+
+def test_card_loads_an_adapters_base_in_the_precision_of_training(model: Path, tmp_path: Path) -> None:
+    trained = Trained(WEIGHTS[0], model)
+    base_model = trained.spec.base_model.model_dump(mode="json") | {"precision": "nf4"}
+    spec = changed(trained.spec, base_model=base_model, data=DATA.model_dump() | {"max_tokens": 8})
+    export_model(spec, trained.tensors, model, ExportOptions(str(model)), tmp_path)
+    assert run_card(tmp_path)["base"].is_loaded_in_4bit
+
+
+@pytest.mark.parametrize("labels", [["A", "B", "C"], ["yes", "no", "unknown"], ["1", "11", "121", "2"]])
+def test_a_classifier_generates_a_label_and_stops(labels: list[str], model: Path, tmp_path: Path) -> None:
+    trained = Trained(WEIGHTS[0], model)
+    data = {"kind": "choices", "labels": labels, "max_tokens": 99, "system": "Sort.", "prompt": "'{text}' is"}
+    spec = changed(trained.spec, data=data | {"template": "plain"})
+    for favoured, label in enumerate(labels):
+        # The untrained model would write any token. Offsets make each label the evaluated one in turn.
+        options = ExportOptions(label_offsets=100.0 * (np.arange(len(labels)) == favoured))
+        export_model(spec, trained.tensors, model, options, folder := tmp_path / label)
+        card = run_card(folder)
+        response = card["output"][0, card["inputs"]["input_ids"].shape[1] :]
+        assert card["tokenizer"].decode(response, skip_special_tokens=True) == label
+
+
+def test_single_token_labels_are_generated_as_they_are_scored(model: Path, tmp_path: Path) -> None:
+    trained, labels = Trained(WEIGHTS[0], model), list("abcdefgh")
+    spec = changed(
+        trained.spec, data={"kind": "choices", "template": "plain", "labels": labels, "max_tokens": 32}
+    )
+    export_model(spec, trained.tensors, model, ExportOptions(), tmp_path)
+    kind, texts = load_kind(spec.data, model), ["cough", "FEVER", "12345", "a rash", "?!"]
+    examples = kind.encode([Record((Message(role="user", content=text),), 0) for text in texts]).examples
+    scores = kind.load_model(spec, torch.device("cpu"), None).classify(
+        trained.tensors, examples, lambda *_: None
+    )
+    for text, best in zip(texts, scores.argmax(axis=1), strict=True):
+        card = run_card(tmp_path, text)
+        assert card["tokenizer"].decode(card["output"][0, -1]) == labels[best]
+
+
+@pytest.mark.parametrize("date", ["strftime_now('%d %b %Y')", "date_string | default('26 Jul 2024')"])
+def test_exported_template_has_the_date_of_training(date: str, model: Path, tmp_path: Path) -> None:
+    shutil.copytree(model, base := tmp_path / "base")
+    (base / "chat_template.jinja").write_text(f"Today is {{{{ {date} }}}}.{CHATML}")
+    trained = Trained(WEIGHTS[0], base)
+    spec = changed(trained.spec, data={"kind": "chat", "max_tokens": 8})
+    export_model(spec, trained.tensors, base, ExportOptions(), tmp_path / "merged")
+    prompt = load_kind(spec.data, base).encoder.encode_prompt([Message(role="user", content="Your prompt")])
+    assert run_card(tmp_path / "merged")["inputs"]["input_ids"][0].tolist() == prompt.tolist()
+
+
+@pytest.mark.parametrize(
+    ("function", "spoil"),
+    [
+        ("build_peft_config", lambda config: config | {"lora_alpha": 2 * config["lora_alpha"]}),
+        ("_build_chat_template", lambda template: f"Hello. {template}"),
+        ("build_label_bias", lambda _: None),
+    ],
+)
+def test_an_export_that_differs_from_the_trained_model_gets_no_card(
+    function: str, spoil: Callable[[Any], Any], model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trained, original = Trained(WEIGHTS[0], model), getattr(export, function)
+    data = {"kind": "choices", "template": "plain", "labels": ["yes", "no"], "max_tokens": 64}
+    monkeypatch.setattr(export, function, lambda *arguments: spoil(original(*arguments)))
+    with pytest.raises(JobFailedError):
+        export_model(changed(trained.spec, data=data), trained.tensors, model, ExportOptions("x"), tmp_path)
+    assert not (tmp_path / "README.md").exists()
 
 
 def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: Path) -> None:

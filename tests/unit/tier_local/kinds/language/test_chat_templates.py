@@ -16,7 +16,7 @@ from tests.unit.tier_local.kinds.language.test_encoding import (
     encoded,
 )
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.language.chat_templates import get_chat_template, join_reasoning
+from tier_local.kinds.language.chat_templates import join_reasoning
 from tier_local.kinds.language.encoding import Encoder
 
 FOLDER = Path(str(distribution("trl").locate_file("trl/chat_templates")))
@@ -62,12 +62,11 @@ def test_exported_template_prompts_where_the_last_completion_was_learnt(name: st
     start = max(at for at in example.loss_mask.nonzero()[0] if not example.loss_mask[at - 1])
     prompt = tokenizer.apply_chat_template(
         [message.model_dump() for message in CHAT.messages[:-1]],
-        chat_template=get_chat_template(tokenizer),
+        chat_template=Encoder(tokenizer, ChatData(kind="chat", max_tokens=8)).chat_template,
         add_generation_prompt=True,
         tokenize=False,
     )
-    # Before the first prompt, some templates put today's date.
-    assert prompt.partition("ASK1")[2] == tokenizer.decode(example.input_ids[:start]).partition("ASK1")[2]
+    assert prompt == tokenizer.decode(example.input_ids[:start])
 
 
 @pytest.mark.parametrize("name", sorted(NEED_CONTENT_PARTS))
