@@ -91,6 +91,6 @@ def test_unsupported_model_is_rejected_before_its_weights_are_downloaded(
         "_download_file",
         lambda name, file, **where: asked.append(file) or get(name, file, **where),
     )
-    with pytest.raises(InvalidInputError, match=r"t5 .*not a causal"):
+    with pytest.raises(InvalidInputError, match="t5 is an encoder-decoder"):
         model_cache.add(model_cache.parse_model_name("hub:google-t5/t5-small", tmp_path), tmp_path)
     assert "model.safetensors" not in asked
