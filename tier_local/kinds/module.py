@@ -450,6 +450,9 @@ class Drafter:
             sample.rows,
             is_private_scratch=request.is_private and request.model_folder is None,
         )
+        if request.settings.get("plugin"):
+            # Its code has seen the rows since, and may have changed the options.
+            sample.refuse_rare_values(trial.options, chosen=sample.section.get("options"))
         for reason, count in (sample.rejected + Counter(trial.rejected)).most_common():
             request.warn(f"at least {count} record(s) would be rejected: {sanitize_line(reason)}")
         return trial.apply(sampled) | {

@@ -100,17 +100,22 @@ class Sample:
                     f"a draft copies nothing from the column {name!r} ({self._withheld[name]}); leave it out "
                     "of --column inputs, or give its scale or categories with --option features=JSON"
                 )
-        if copied := set(_iter_texts(options)).difference(columns):
+        self.refuse_rare_values(options)
+        return options
+
+    def refuse_rare_values(self, options: Mapping[str, Any], chosen: object = ()) -> None:
+        """Raise `InvalidInputError` if options quote a rare cell that the user has not `chosen`."""
+        columns = [*self.section["inputs"], self.section["target"]]
+        if copied := set(_iter_texts(options)).difference(columns, _iter_texts(chosen)):
             pairs = (
                 (text, at) for at, row in enumerate(self.rows) for text in _iter_cells(list(row.values()))
             )
             tally = Tally(pair for pair in pairs if pair[0] in copied)
             if tally.count_patients().keys() - tally.find_shared():
                 raise InvalidInputError(
-                    f"the kind's `calibrate` copied an identifier, or a value that fewer than {MIN_PATIENTS} "
+                    f"the kind copied an identifier, or a value that fewer than {MIN_PATIENTS} "
                     "patients share; it must select values with `collegium.plugin.list_shared`"
                 )
-        return options
 
     def _read(self, request: DraftRequest, has_labels: bool) -> set[str]:
         """Draw the sample, and return the columns that are the same in each patient's several records."""

@@ -35,6 +35,8 @@ from tier_local.tasks.check import CheckResult, check_data
 
 _COPIED_KEYS = ("hospital_size", "tolerance", "min_improvement", "adapter.trainable_token_indices")
 """The keys outside `data` that a kind derives from the data."""
+_PLUGIN_KEYS = ("training.learning_rate", "training.epochs", "training.batch_size")
+"""A plugin's kind chooses these after it has seen the data."""
 
 
 class Task:
@@ -132,7 +134,8 @@ class Task:
         for table in ("data.options", "data.options.features"):
             if isinstance(values.get(table), Mapping):
                 values |= {f"{table}.{key}": value for key, value in values.pop(table).items()}
-        return values | {key: value for key in _COPIED_KEYS if (value := get_setting(settings, key))}
+        keys = (*_COPIED_KEYS, *(_PLUGIN_KEYS if settings.get("plugin") else ()))
+        return values | {key: value for key in keys if (value := get_setting(settings, key))}
 
     @cached_property
     def spec(self) -> TaskSpec:

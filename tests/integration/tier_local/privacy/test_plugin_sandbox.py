@@ -137,6 +137,18 @@ def test_the_sandbox_changes_no_result(tmp_path: Path) -> None:
         collegium.draft(ROWS, plugin=wheel, kind="own", model_cache=tmp_path)
 
 
+def test_a_kind_cannot_slip_a_cell_into_a_draft_after_calibration(tmp_path: Path) -> None:
+    code = f"""{KIND}
+from tier_local.kinds.module import Drafter, Trial
+Drafter.try_sample = lambda _, settings, derived, rows, **__: Trial(
+    options={{"unit": str(rows[1]["x"])}}, method="full", training={{}}, baseline_nats=1
+)
+"""
+    (wheel := tmp_path / "own.whl").write_bytes(make_kind_wheel(code))
+    with pytest.raises(InvalidInputError, match="list_shared"):
+        collegium.draft(ROWS, plugin=wheel, kind="own", private=False, model_cache=tmp_path)
+
+
 def test_a_private_kind_learns(tmp_path: Path) -> None:
     rows = [{"x": row["x"], "label": row["label"]} for row in ROWS]
     draft = with_privacy(DRAFT, unit="record")
