@@ -13,7 +13,7 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
 
-from tier_local.data.cells import has_value
+from tier_local.data.cells import has_value, parse_cell
 from tier_local.data.layout import PATIENT_COLUMNS, Columns, Header, simplify_name
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
@@ -133,24 +133,25 @@ def detect_columns(
 def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) -> None:
     """Refuse formats whose other columns change what the prompt or the completion means."""
     used = {simplify_name(name.partition(".")[0]) for names in columns.values() for name in names}
-    is_rated = "messages" in columns or "completion" in used
+    # Beside other names than TRL's, a column of zeros and ones is more likely a class than a rating.
+    bad = ("false", "0", "0.0") if "messages" in columns or "completion" in used else ("false",)
     for fields in (row.fields for row in file.rows() if isinstance(row.fields, Mapping)):
-        filled = {simplify_name(name): value for name, value in fields.items() if has_value(value)}
+        filled = {simplify_name(name): name for name, value in fields.items() if has_value(value)}
         unused = filled.keys() - used
         if {"chosen", "rejected"} <= unused and "completion" not in named:
             raise InvalidInputError(
                 f"{file.path} holds preference pairs (chosen, rejected), and preference training is not "
                 "supported; to learn only the chosen completions, pass --column completion=chosen"
             )
-        for name in sorted(unused & _PREFERENCE_LABELS):
-            if is_rated and str(filled[name]).casefold() in ("false", "0", "0.0"):
+        for name in sorted(filled[each] for each in unused & _PREFERENCE_LABELS):
+            if columns.keys() & {"messages", "completion"} and str(fields[name]).casefold() in bad:
                 raise InvalidInputError(
                     f"{file.path} holds preference data: its column {name!r} marks some completions as bad, "
                     "and they would be learnt as good ones; remove those rows, or rename the column if it "
                     "means something else"
                 )
-        for name in sorted(unused & _MEDIA_COLUMNS):
-            if "messages" in columns and filled[name] != []:
+        for name in sorted(filled[each] for each in unused & _MEDIA_COLUMNS):
+            if "messages" in columns and parse_cell(fields[name]) != []:
                 raise InvalidInputError(
                     f"{file.path} has conversations with {name}, but a language task learns only text; "
                     "remove that column if the text stands on its own"

@@ -150,7 +150,11 @@ def _build_generation_config(
     stop_token_ids = encoder.list_stop_tokens(published)
     if labels := _end_labels(encoder, stop_token_ids):
         generation = GenerationConfig(
+            # `generate` takes whatever is not set here from an adapter's base model.
             do_sample=False,
+            num_beams=1,
+            repetition_penalty=1.0,
+            no_repeat_ngram_size=0,
             max_new_tokens=max(map(len, labels)),
             sequence_bias=build_label_bias(labels, options.label_offsets),
         )
@@ -267,7 +271,8 @@ def _verify(
                 "card; delete it, and use `collegium predict` with this model"
             )
 
-    inputs = AutoTokenizer.from_pretrained(folder, local_files_only=True).apply_chat_template(
+    tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    inputs = tokenizer.apply_chat_template(
         [each | {"content": each["content"].replace(_TEXT, _PROBE)} for each in messages],
         add_generation_prompt=True,
         return_dict=True,

@@ -43,7 +43,7 @@ from tier_local.kinds.metrics import compute_text_metrics, decode_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model
 from tier_local.models.model_size import estimate_weight_bytes, get_context_length
-from tier_local.models.tokenizer import load_tokenizer
+from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.task_model import ProgressCallback, ShardedModel
 
@@ -101,7 +101,13 @@ class CausalLm(TaskKind[Example]):
         return sanitize_text("".join(parts))
 
     def require_fits(self, spec: TaskSpec) -> None:
-        """Compare `max_tokens`, plus virtual tokens, with the model's context length."""
+        """Check the task's prompts, and compare `max_tokens` with the model's context length."""
+        prompts = f"{self.data.system or ''} {getattr(self.data, 'prompt', '')}"
+        if token := next((each for each in get_control_tokens(self.tokenizer) if each in prompts), None):
+            raise InvalidInputError(
+                f"data: the task's prompt contains the control token {token!r}, which training reads as "
+                "text and an exported model would not; remove it"
+            )
         context_length = get_context_length(self.model_folder)
         longest = self.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
         # Beyond it, models with learned position embeddings fail, and others degrade.

@@ -32,6 +32,7 @@ from tier_local.kinds.language.export import export_model
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model, load_model_as_stored
 from tier_local.models.model_size import count_parameters
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training import adapters
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
@@ -234,6 +235,23 @@ def test_single_token_labels_are_generated_as_they_are_scored(model: Path, tmp_p
     for text, best in zip(texts, scores.argmax(axis=1), strict=True):
         card = run_card(tmp_path, text)
         assert card["tokenizer"].decode(card["output"][0, -1]) == labels[best]
+
+
+def test_the_base_models_penalties_do_not_change_a_classifiers_label(model: Path, tmp_path: Path) -> None:
+    shutil.copytree(model, base := tmp_path / "base")
+    (base / "generation_config.json").write_text('{"repetition_penalty": 1.2, "no_repeat_ngram_size": 1}')
+    trained = Trained(WEIGHTS[0], base)
+    data = {"kind": "choices", "template": "plain", "labels": ["0", "1"], "max_tokens": 32}
+    options = ExportOptions(str(base), label_offsets=np.array([0, 50.0]))
+    export_model(changed(trained.spec, data=data), trained.tensors, base, options, tmp_path)
+    card = run_card(tmp_path, "1 tablet")
+    assert card["tokenizer"].decode(card["output"][0, -1]) == "1"
+
+
+def test_a_prompt_that_no_export_could_reproduce_is_refused_before_training(model: Path) -> None:
+    spec = task_spec(data=DATA.model_dump() | {"system": f"Say {load_tokenizer(model).eos_token}."})
+    with pytest.raises(InvalidInputError, match="control token"):
+        load_kind(spec.data, model).require_fits(spec)
 
 
 @pytest.mark.parametrize("date", ["strftime_now('%d %b %Y')", "date_string | default('26 Jul 2024')"])

@@ -94,6 +94,7 @@ RATED = {"prompt": "Why?", "completion": "So."}
         (PAIR | {"messages": MESSAGES}, None, "preference"),
         (RATED | {"label": True}, RATED | {"label": False}, "preference"),
         (RATED | {"label": "1"}, RATED | {"label": "0"}, "preference"),
+        ({"instruction": "Why?", "output": "So.", "kto_tag": False}, None, "'kto_tag'"),
         ({"messages": MESSAGES, "kto_tag": False}, None, "preference"),
         ({"messages": MESSAGES, "images": []}, {"messages": MESSAGES, "images": ["x.png"]}, "images"),
     ],
@@ -107,6 +108,7 @@ def test_data_that_would_be_learnt_wrongly_is_refused(
 
 def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
     assert convert_row(tmp_path, PAIR, CHAT, "completion=chosen") == {"messages": MESSAGES}
+    assert convert_row(tmp_path, {"messages": MESSAGES, "images": "[]"}, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, RATED | {"label": True}, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, {"text": "Why?", "label": "0"}, CHAT)["messages"][1]["content"] == "0"
 
