@@ -403,7 +403,7 @@ class Classifier(ModuleKind[OptionsT]):
 
 
 class Trial(BaseModel):
-    """The result of trying a kind on a sample. A plugin can choose nothing else in a draft.
+    """The result of trying a kind on a sample: the settings that the kind chooses, besides its columns.
 
     Attributes:
         options: The task's `data.options`.
