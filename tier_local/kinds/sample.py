@@ -106,7 +106,7 @@ class Sample:
     def refuse_rare_values(self, options: Mapping[str, Any], chosen: object = ()) -> None:
         """Raise `InvalidInputError` if options quote a rare cell that the user has not `chosen`."""
         columns = [*self.section["inputs"], self.section["target"]]
-        if copied := set(_iter_texts(options)).difference(columns, _iter_texts(chosen)):
+        if copied := set(_iter_texts(options)).difference([""], _iter_texts([columns, chosen])):
             pairs = (
                 (text, at) for at, row in enumerate(self.rows) for text in _iter_cells(list(row.values()))
             )
@@ -239,9 +239,9 @@ def _select_labels(tally: Tally[str], target: str) -> dict[str, Any]:
 
 
 def _iter_texts(value: Any) -> Iterator[str]:
-    """Yield the strings in JSON data, including its keys."""
+    """Yield the strings in JSON data, including its keys, spelt as `_iter_cells` spells a cell."""
     if isinstance(value, str):
-        yield value.strip()
+        yield parse_category("", value)
     elif isinstance(value, Mapping | list | tuple):
         for part in value.items() if isinstance(value, Mapping) else value:
             yield from _iter_texts(part)

@@ -141,7 +141,7 @@ def test_a_kind_cannot_slip_a_cell_into_a_draft_after_calibration(tmp_path: Path
     code = f"""{KIND}
 from tier_local.kinds.module import Drafter, Trial
 Drafter.try_sample = lambda _, settings, derived, rows, **__: Trial(
-    options={{"unit": str(rows[1]["x"])}}, method="full", training={{}}, baseline_nats=1
+    options={{"unit": str(rows[0]["x"])}}, method="full", training={{}}, baseline_nats=1
 )
 """
     (wheel := tmp_path / "own.whl").write_bytes(make_kind_wheel(code))
