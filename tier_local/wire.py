@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 from cryptography import x509
@@ -22,6 +22,16 @@ from collegium.system.relay import tune_connection
 
 _CHUNK_BYTES = 1 << 20
 _LENGTH_BYTES = 4
+
+
+class Stream(Protocol):
+    """The methods of a connected socket that carry messages."""
+
+    def sendall(self, data: bytes, /) -> None:
+        """Send all the bytes."""
+
+    def recv_into(self, buffer: memoryview, /) -> int:
+        """Fill a part of the buffer, and return its size, which is 0 if the peer has closed."""
 
 
 def create_credential() -> str:
@@ -67,13 +77,13 @@ def encode(value: object) -> Iterator[bytes]:
     yield bytes(pending)
 
 
-def send(connection: socket.socket, value: object) -> None:
+def send(connection: Stream, value: object) -> None:
     """Send one value, which the peer reads with `receive`."""
     for chunk in encode(value):
         connection.sendall(chunk)
 
 
-def receive(connection: socket.socket) -> Any:
+def receive(connection: Stream) -> Any:
     """Read one value. A dataclass arrives as a dict of its fields, and a tuple as a list.
 
     Raises:
@@ -118,7 +128,7 @@ def _header(*items: object) -> bytes:
     return len(text).to_bytes(_LENGTH_BYTES) + text
 
 
-def _read(connection: socket.socket, size_bytes: int) -> bytearray:
+def _read(connection: Stream, size_bytes: int) -> bytearray:
     data = bytearray(size_bytes)
     rest = memoryview(data)
     while rest:

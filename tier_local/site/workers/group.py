@@ -7,6 +7,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from typing import Any
 
 from collegium.system.relay import listen_on_loopback
@@ -101,12 +102,12 @@ class WorkerGroup:
             for chunk in wire.encode([method, arguments]):
                 check_cancelled()
                 for worker in self._workers:
-                    with self._naming(worker):
-                        worker.sendall(chunk)
+                    with self._transfer(worker, check_cancelled) as stream:
+                        stream.sendall(chunk)
             while len(results) < self._settings.world_size:
                 worker = self._wait(list(self._workers), self._settings.timeout_seconds, check_cancelled)
-                with self._naming(worker):
-                    message = wire.receive(worker)
+                with self._transfer(worker, check_cancelled) as stream:
+                    message = wire.receive(stream)
                 match message:
                     case ["result", result]:
                         results[worker] = result
@@ -120,7 +121,8 @@ class WorkerGroup:
                         raise WorkerError(f"{self._workers[worker]}: {detail}")
                     case [event, *values]:
                         if (response := callbacks[event](*values)) is not None:
-                            wire.send(worker, response)
+                            with self._transfer(worker, check_cancelled) as stream:
+                                wire.send(stream, response)
         return [results[worker] for worker in self._workers]
 
     def close(self) -> None:
@@ -151,8 +153,8 @@ class WorkerGroup:
                 except OSError as error:
                     _log.warning("refused an unauthenticated worker: %s", error)
                     continue
-                worker.settimeout(_TRANSFER_SECONDS)
-                host, _, local_rank = places[worker] = wire.receive(worker)
+                worker.settimeout(_POLL_SECONDS)
+                host, _, local_rank = places[worker] = wire.receive(_Stream(worker, check_cancelled))
                 self._workers[worker] = f"worker {local_rank} on {host}"
         self._workers = {each: self._workers[each] for each in sorted(places, key=places.__getitem__)}
         return list(dict.fromkeys(places[each][1] for each in self._workers))
@@ -180,9 +182,9 @@ class WorkerGroup:
         return bool(data)
 
     @contextmanager
-    def _naming(self, worker: ssl.SSLSocket) -> Iterator[None]:
+    def _transfer(self, worker: ssl.SSLSocket, check_cancelled: Callable[[], None]) -> Iterator["_Stream"]:
         try:
-            yield
+            yield _Stream(worker, check_cancelled)
         except OSError as error:
             raise WorkerError(f"{self._workers[worker]} was killed or lost its connection") from error
 
@@ -198,6 +200,30 @@ class WorkerGroup:
         except BaseException:
             self.close()
             raise
+
+
+@dataclass(frozen=True)
+class _Stream:
+    """A worker's connection, on which the site can give up although the worker froze within a message."""
+
+    connection: socket.socket
+    check_cancelled: Callable[[], None]
+
+    def sendall(self, data: bytes) -> None:
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self._retry(self.connection.send, rest) :]
+
+    def recv_into(self, buffer: memoryview) -> int:
+        return self._retry(self.connection.recv_into, buffer)
+
+    def _retry(self, transfer: Callable[[memoryview], int], buffer: memoryview) -> int:
+        deadline_s = time.monotonic() + _TRANSFER_SECONDS
+        while time.monotonic() < deadline_s:
+            with suppress(TimeoutError):
+                return transfer(buffer)
+            self.check_cancelled()
+        raise TimeoutError(f"a message stalled for {_TRANSFER_SECONDS:.0f} s")
 
 
 def _wait_readable(sockets: Sequence[socket.socket], timeout_s: float) -> list[socket.socket]:

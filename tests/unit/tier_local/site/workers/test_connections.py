@@ -1,8 +1,10 @@
 """Authentication and encoding between a site, its supervisor and its workers."""
 
+import itertools
 import json
 import socket
 import ssl
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +15,11 @@ import pytest
 
 from collegium.system.sandbox import loopback_ports
 from tier_local import wire
+from tier_local.errors import PolicyRefusalError
+from tier_local.rules import Rule
 from tier_local.runners.environment import build_federation_environment
+from tier_local.site.policy.schema import ResourceLimits
+from tier_local.site.workers import group
 from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
 from tier_local.site.workers.settings import WorkerSettings
@@ -63,6 +69,47 @@ def test_array_of_objects_is_refused() -> None:
         theirs.sendall(len(header).to_bytes(4) + header + bytes(8))
         with pytest.raises(ValueError, match=r"(?i)object"):
             wire.receive(ours)
+
+
+@pytest.mark.parametrize("freezes_while", ["sending", "receiving"])
+def test_a_call_is_cancelled_although_a_worker_froze_within_a_message(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, freezes_while: str
+) -> None:
+    # Larger than any socket buffer, so the site is in the middle of the message when the worker freezes.
+    large, frozen, finished = np.zeros(1 << 26, np.uint8), threading.Event(), threading.Event()
+    checks_since_frozen = itertools.count()
+
+    def work(ticket: Ticket, output: socket.socket) -> None:
+        with output, wire.wrap_socket(ticket.connect(), ticket.credential, server_side=False) as site:
+            wire.send(site, ["host", "machine", 0])
+            for _ in ("start", "join"):
+                wire.receive(site)
+                wire.send(site, ["result", {"device": "cpu", "device_type": "cpu", "store_address": None}])
+            if freezes_while == "sending":
+                wire.receive(site)
+                site.sendall(b"".join(wire.encode(["result", large]))[:-1])
+            frozen.set()
+            finished.wait(120)
+
+    def launch_thread(_plan: WorkerPlan, ticket: Ticket) -> socket.socket:
+        ours, theirs = socket.socketpair()
+        pool.submit(work, ticket, theirs)
+        return ours
+
+    def check_cancelled() -> None:
+        # The first checks come between the chunks that still fit into the buffers.
+        if frozen.is_set() and next(checks_since_frozen) >= (0 if freezes_while == "sending" else 16):
+            finished.set()
+            raise PolicyRefusalError(Rule.KILL_SWITCH, "stop")
+
+    monkeypatch.setattr(group, "launch", launch_thread)
+    monkeypatch.setattr(group, "_POLL_SECONDS", 0.02)
+    plan = WorkerPlan(settings=WorkerSettings(), device="cpu", threads=1, model_cache=tmp_path)
+    limits = ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=1.0)
+    with ThreadPoolExecutor() as pool:
+        workers = group.WorkerGroup(plan, limits, lambda: None)
+        with pytest.raises(PolicyRefusalError):
+            workers.call("with_adapter", {"tensors": large}, check_cancelled)
 
 
 @pytest.mark.parametrize(("has_token", "is_own_port"), [(True, True), (False, True), (True, False)])
