@@ -104,7 +104,8 @@ SUITES = {
     "containers": Suite(("deploy/containers",), processes=1, prerequisites=("var/tools/.containers",)),
     "deploy-hub": Suite(("deploy/test_hub.py",), processes=1),
     "deploy-network": Suite(("deploy",), processes=1),
-    "gpu": Suite(("gpu",), processes=1),
+    "real-gpu": Suite(("gpu",), marker="real_gpu", processes=1),
+    "gpu": Suite(("gpu",), shares_fixtures=False),
 }
 
 ROTATION = (
@@ -137,9 +138,9 @@ def find_suite(file: PurePath, markers: Set[str]) -> str | None:
 
 
 def parse_suites(text: str) -> list[str]:
-    """Expand a comma-separated list of suites, `all` (every suite but `gpu`) and `rotation`."""
+    """Expand a comma-separated list of suites, `all` (every suite but `real-gpu`) and `rotation`."""
     choices: dict[str, Sequence[str]] = {name: [name] for name in SUITES}
-    choices["all"] = [name for name in SUITES if name != "gpu"]
+    choices["all"] = [name for name in SUITES if name != "real-gpu"]
     choices["rotation"] = [ROTATION[datetime.now(UTC).toordinal() % len(ROTATION)]]
     try:
         return list(dict.fromkeys(name for choice in text.split(",") for name in choices[choice]))

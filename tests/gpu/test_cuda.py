@@ -42,7 +42,7 @@ def test_training_matches_the_cpu_and_is_deterministic(
     np.testing.assert_equal(first.tensors, second.tensors)
 
 
-@pytest.mark.parametrize("attention", ["sdpa", "flash_attention_2"])
+@pytest.mark.parametrize("attention", ["sdpa", pytest.param("flash_attention_2", marks=pytest.mark.real_gpu)])
 def test_fused_attention_matches_eager(context: ChatTask, attention: AttnImplementation) -> None:
     if attention == "flash_attention_2":
         pytest.importorskip("flash_attn")

@@ -34,6 +34,7 @@ def group(context: ChatTask) -> Iterator[WorkerGroup]:
         yield started
 
 
+@pytest.mark.real_gpu
 @needs_two_gpus
 @both_strategies
 @pytest.mark.parametrize("case", CASES)
@@ -41,6 +42,7 @@ def test_two_gpus_match_one(group: WorkerGroup, context: ChatTask, strategy: Str
     Comparison(group, context, strategy, **CASES[case]).check(tolerance=0.01)
 
 
+@pytest.mark.real_gpu
 @needs_two_gpus
 @both_strategies
 def test_nccl_works_inside_the_sites_sandbox(tmp_path: Path, strategy: Strategy) -> None:

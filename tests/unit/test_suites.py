@@ -1,4 +1,4 @@
-"""Every test has a suite, and CI runs every suite that needs no GPU."""
+"""Every test has a suite, and CI runs every suite that needs no real GPU."""
 
 import argparse
 import re

@@ -1,0 +1,113 @@
+"""The simulated GPU computes as the CPU does, catches planted mistakes, and counts correctly."""
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import torch
+from transformers import AutoModelForCausalLM
+
+from collegium.system.sandbox import Sandbox
+from tests.support import simulated_cuda
+from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
+
+pytestmark = pytest.mark.simulated_gpu
+MIB = 1 << 20
+
+
+def ones(device: str = "cuda", **options: object) -> torch.Tensor:
+    return torch.ones(4, 4, device=device, **options)
+
+
+def demand_determinism(device: str) -> None:
+    torch.set_deterministic_debug_mode("error")
+    torch.nn.AdaptiveAvgPool2d(3)(ones(device, requires_grad=True)[None]).sum().backward()
+
+
+MISTAKES: dict[str, Callable[[str], object]] = {
+    "sum with a CPU tensor": lambda device: ones(device) + ones("cpu"),
+    "list with a CPU tensor": lambda device: torch.cat([ones(device), ones("cpu")]),
+    "input left on the CPU": lambda device: torch.nn.Linear(4, 4, device=device)(ones("cpu")),
+    "sum into a CPU scalar": lambda device: torch.zeros(()).add_(ones(device).sum()),
+    "two GPUs": lambda device: ones(device) @ ones(f"{device}:1"),
+    "index into a CPU tensor": lambda device: ones("cpu")[ones(device).long()],
+    "NumPy": lambda device: ones(device).numpy(),
+    "CPU generator": lambda device: torch.randn(2, device=device, generator=torch.Generator()),
+    "product of integers": lambda device: ones(device).long() @ ones(device).long(),
+    "demand for determinism": demand_determinism,
+}
+
+
+@pytest.fixture(autouse=True)
+def _restore_determinism() -> Iterator[None]:
+    mode = torch.get_deterministic_debug_mode()
+    yield
+    torch.set_deterministic_debug_mode(mode)
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_a_mistake_passes_on_the_cpu_and_fails_on_the_device(mistake: str) -> None:
+    MISTAKES[mistake]("cpu")
+    with pytest.raises((RuntimeError, TypeError), match=r"(?i)cuda|same device"):
+        MISTAKES[mistake]("cuda")
+
+
+def test_what_cuda_accepts_gives_the_cpus_result() -> None:
+    layer = torch.nn.Linear(4, 4).cuda()
+    (layer(ones())[torch.tensor([0, 1])] * torch.tensor(2.0)).sum().backward()
+    assert (layer.bias.grad.device, layer.bias.grad.tolist()) == (torch.device("cuda:0"), [4.0] * 4)
+    assert torch.rand(1, device="cuda", generator=torch.Generator("cuda")).is_cuda
+    with torch.autocast("cuda", torch.bfloat16):
+        assert layer(ones()).dtype == torch.bfloat16
+
+
+def test_memory_is_counted_and_limited() -> None:
+    before = torch.cuda.memory_allocated()
+    torch.cuda.reset_peak_memory_stats()
+    with simulated_cuda.memory_size(before + 3 * MIB):
+        kept = torch.empty(2 * MIB, dtype=torch.uint8, device="cuda")
+        with pytest.raises(torch.OutOfMemoryError):
+            kept.clone()
+        assert kept[:MIB].to("cuda:1").is_cuda
+        del kept
+    assert (torch.cuda.memory_allocated(), torch.cuda.max_memory_allocated()) == (before, before + 2 * MIB)
+
+
+def test_only_what_makes_the_host_wait_is_a_synchronisation() -> None:
+    values = ones()
+    simulated_cuda.take_counts()
+    (values @ values).sum(), ones("cpu").to("cuda", non_blocking=True)
+    counts = simulated_cuda.take_counts()
+    assert (counts.operators["mm"], counts.syncs.total()) == (1, 0)
+    values.sum().item(), values.cpu(), values[values > 0], ones("cpu").cuda()
+    assert simulated_cuda.take_counts().syncs.total() == 4
+
+
+@pytest.mark.parametrize("gpus", [False, True])
+def test_the_driver_starts_only_in_a_sandbox_with_gpus(tmp_path: Path, gpus: bool) -> None:
+    sandbox = Sandbox(write=(tmp_path,), gpus=gpus)
+    command = sandbox.command([sys.executable, "-I", "-c", "import torch; torch.ones(1).cuda()"])
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=300, check=False)
+    assert (done.returncode == 0, "error 304" in done.stderr) == (gpus, not gpus), done.stderr
+
+
+def test_leaving_out_the_arithmetic_changes_neither_memory_nor_synchronisations(tmp_path: Path) -> None:
+    shape = {"vocab_size": 512, "hidden_size": 256, "intermediate_size": 512, "num_hidden_layers": 2}
+    write_hollow_llama(tmp_path, LLAMA_8B | shape)
+
+    def measure() -> tuple[int, int, int]:
+        before = torch.cuda.memory_allocated()
+        torch.cuda.reset_peak_memory_stats()
+        simulated_cuda.take_counts()
+        model = AutoModelForCausalLM.from_pretrained(tmp_path, dtype=torch.float32).cuda()
+        tokens = torch.arange(128, device="cuda")[None]
+        model(tokens, labels=tokens).loss.backward()
+        counts = simulated_cuda.take_counts()
+        return torch.cuda.max_memory_allocated() - before, counts.syncs.total(), counts.operators["mm"]
+
+    peak_bytes, syncs, products = measure()
+    with without_arithmetic():
+        assert measure() == (pytest.approx(peak_bytes, rel=0.01), syncs, 0)
+    assert products > 0

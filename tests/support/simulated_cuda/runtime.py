@@ -1,0 +1,235 @@
+"""The simulated device's `torch.cuda` and driver. Importing a copy of this file enables the device.
+
+That happens when Python starts, so it imports only the standard library, and patches other modules as they
+are imported.
+"""
+
+import ctypes
+import os
+import socket
+import sys
+import threading
+import uuid
+from collections.abc import Callable
+from ctypes import c_char_p, c_double, c_int64
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+_FOLDER = Path(__file__).parent
+_SIGNATURES = {
+    "register_kernels": (None,),
+    "take_counts": (c_char_p,),
+    "count_sync": (None, c_char_p),
+    "get_device": (c_int64,),
+    "set_device": (None, c_int64),
+    "get_total_bytes": (c_int64,),
+    "set_total_bytes": (None, c_int64),
+    "get_fraction": (c_double, c_int64),
+    "set_fraction": (None, c_int64, c_double),
+    "get_live_bytes": (c_int64, c_int64),
+    "get_peak_bytes": (c_int64, c_int64),
+    "reset_peak": (None, c_int64),
+}
+"""The result's and the arguments' types of `device.cpp`'s functions."""
+_LOAD_CUDA_LIBRARIES = ("bitsandbytes", "torch._dynamo", "torch._inductor")
+"""Packages that are told that there is no GPU. They still accept its tensors."""
+
+library: ctypes.CDLL
+
+
+class _Driver:
+    """CUDA's state in a process: once started, it ignores `CUDA_VISIBLE_DEVICES` and survives no fork."""
+
+    def __init__(self) -> None:
+        self.started_in: int | None = None
+        self._visible: list[int] = []
+
+    def list_visible(self) -> list[int]:
+        if self.started_in is not None:
+            return self._visible
+        present = range(int(os.environ.get("CUDA_SIMULATED_GPUS", 1)))
+        if (chosen := os.environ.get("CUDA_VISIBLE_DEVICES")) is None:
+            return list(present)
+        return [int(each) for each in chosen.split(",") if each.isdigit() and int(each) in present]
+
+    def start(self) -> None:
+        if self.started_in == os.getpid():
+            return
+        if self.started_in is not None:
+            raise RuntimeError("Cannot re-initialize CUDA in forked subprocess")
+        if not (visible := self.list_visible()):
+            raise RuntimeError("No CUDA GPUs are available")
+        try:
+            self._make_system_calls()
+        except OSError as error:
+            raise RuntimeError(f"CUDA error 304: OS call failed ({error})") from error
+        self.started_in, self._visible = os.getpid(), visible
+
+    def exchange_device(self, index: int) -> int:
+        if index < 0:
+            return -1
+        self.start()
+        if index >= len(self._visible):
+            raise RuntimeError("CUDA error: invalid device ordinal")
+        before = library.get_device()
+        library.set_device(index)
+        return before
+
+    @staticmethod
+    def _make_system_calls() -> None:
+        """Make the calls without which, according to public traces, NVIDIA's driver fails in `cuInit`."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as own:
+            own.bind(f"\0cuda-uvmfd-simulated-{os.getpid()}")
+            own.listen()
+        os.close(os.memfd_create("cuda"))
+        thread_name = f"/proc/self/task/{threading.get_native_id()}/comm"
+        os.close(os.open(thread_name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o666))
+
+
+def _load_library() -> None:
+    global library
+    library = ctypes.CDLL(str(_FOLDER / "device.so"))
+    for name, (result, *arguments) in _SIGNATURES.items():
+        function = getattr(library, name)
+        function.restype, function.argtypes = result, arguments
+    if total_bytes := os.environ.get("CUDA_SIMULATED_BYTES"):
+        library.set_total_bytes(int(total_bytes))
+
+
+def _returning(value: object) -> Callable[..., Any]:
+    return lambda *_, **__: value
+
+
+def _patch_torch(torch: Any) -> None:
+    library.register_kernels()
+    _patch_devices(torch)
+    _patch_memory(torch)
+    _patch_attention(torch)
+    torch.version.cuda = "13.0"
+
+
+def _patch_devices(torch: Any) -> None:
+    cuda, driver = torch.cuda, _Driver()
+
+    def is_available() -> bool:
+        caller = sys._getframe(1).f_globals.get("__name__", "")
+        return bool(driver.list_visible()) and not caller.startswith(_LOAD_CUDA_LIBRARIES)
+
+    def get_device_properties(device: object = None) -> SimpleNamespace:
+        driver.start()
+        return SimpleNamespace(
+            name="Simulated GPU",
+            uuid=uuid.UUID(int=driver.list_visible()[cuda._get_device_index(device, optional=True)]),
+            total_memory=library.get_total_bytes(),
+            major=8,
+            minor=0,
+        )
+
+    vars(cuda).update(
+        is_available=is_available,
+        device_count=lambda: len(driver.list_visible()),
+        is_initialized=lambda: driver.started_in == os.getpid(),
+        _lazy_init=driver.start,
+        _lazy_call=_returning(None),
+        _exchange_device=driver.exchange_device,
+        _maybe_exchange_device=driver.exchange_device,
+        set_device=lambda device: driver.exchange_device(cuda._get_device_index(device)),
+        current_device=lambda: library.get_device(),
+        get_device_properties=get_device_properties,
+        is_bf16_supported=_returning(True),
+        is_current_stream_capturing=_returning(False),
+        synchronize=lambda device=None: library.count_sync(b"synchronize"),
+        # The device draws from the CPU's default generator.
+        manual_seed_all=_returning(None),
+        get_rng_state=lambda device=None: torch.get_rng_state(),
+        set_rng_state=_returning(None),
+    )
+
+
+def _patch_memory(torch: Any) -> None:
+    def per_device(function: Callable[[int], Any]) -> Callable[..., Any]:
+        return lambda device=None: function(torch.cuda._get_device_index(device, optional=True))
+
+    def set_fraction(fraction: float, device: object = None) -> None:
+        library.set_fraction(torch.cuda._get_device_index(device, optional=True), fraction)
+
+    def get_free_and_total(index: int) -> tuple[int, int]:
+        return library.get_total_bytes() - library.get_live_bytes(index), library.get_total_bytes()
+
+    # Freed memory is not cached, so no more is reserved than is allocated.
+    vars(torch.cuda).update(
+        memory_allocated=per_device(library.get_live_bytes),
+        memory_reserved=per_device(library.get_live_bytes),
+        max_memory_allocated=per_device(library.get_peak_bytes),
+        max_memory_reserved=per_device(library.get_peak_bytes),
+        reset_peak_memory_stats=per_device(library.reset_peak),
+        mem_get_info=per_device(get_free_and_total),
+        get_per_process_memory_fraction=per_device(library.get_fraction),
+        set_per_process_memory_fraction=set_fraction,
+        empty_cache=_returning(None),
+    )
+    torch._C._cuda_clearCublasWorkspaces = _returning(None)
+    # `deepcopy` constructs a storage directly, which the CPU build cannot do for CUDA.
+    torch.UntypedStorage.clone = lambda own: (
+        torch.empty(own.nbytes(), dtype=torch.uint8, device=own.device).untyped_storage().copy_(own)
+    )
+
+
+def _patch_attention(torch: Any) -> None:
+    """Use a fused kernel, as CUDA does. The CPU build would choose one that stores all attention weights."""
+    unfused = torch.nn.functional.scaled_dot_product_attention
+
+    def attend(query, key, value, attn_mask=None, dropout_p=0.0, is_causal=False, **options):
+        is_fused = query.is_cuda and query.ndim == 4 and not dropout_p and key.shape == value.shape
+        if not is_fused or getattr(attn_mask, "requires_grad", False):
+            return unfused(query, key, value, attn_mask, dropout_p, is_causal, **options)
+        is_boolean = attn_mask is not None and attn_mask.dtype == torch.bool
+        if torch.is_autocast_enabled("cuda"):
+            query, key, value = (each.to(torch.get_autocast_dtype("cuda")) for each in (query, key, value))
+            if attn_mask is not None and not is_boolean:
+                attn_mask = attn_mask.to(query.dtype)
+        if is_boolean:
+            attn_mask = query.new_zeros(attn_mask.shape).masked_fill_(~attn_mask, -torch.inf)
+        return torch.ops.aten._scaled_dot_product_flash_attention_for_cpu(
+            query, key, value, 0.0, is_causal, attn_mask=attn_mask, scale=options.get("scale")
+        )[0]
+
+    torch.nn.functional.scaled_dot_product_attention = attend
+
+
+def _show_device_files(devices: Any) -> None:
+    devices._DEVICE_FOLDER, devices._DRIVER_FOLDER = _FOLDER / "dev", _FOLDER / "gpus"
+
+
+_PATCHES: dict[str, Callable[[Any], None]] = {
+    "torch": _patch_torch,
+    "bitsandbytes": lambda _: library.register_kernels(),
+    "tier_local.devices": _show_device_files,
+}
+
+
+class _PatchingFinder:
+    """Applies each of `_PATCHES` right after its module's import."""
+
+    @staticmethod
+    def find_spec(name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if name not in _PATCHES or (spec := PathFinder.find_spec(name, path)) is None:
+            return None
+        execute = spec.loader.exec_module
+
+        def exec_module(module: ModuleType) -> None:
+            if name == "torch":
+                # PyTorch looks for CUDA's hooks only once.
+                _load_library()
+            execute(module)
+            _PATCHES[name](module)
+
+        spec.loader.exec_module = exec_module
+        return spec
+
+
+sys.meta_path.insert(0, _PatchingFinder)
+if "tier_local.devices" in sys.modules:
+    _show_device_files(sys.modules["tier_local.devices"])
