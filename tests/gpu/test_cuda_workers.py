@@ -1,4 +1,4 @@
-"""Workers and the idle timeout on real GPUs. Only `make test SUITE=gpu` collects these tests."""
+"""Workers and the idle timeout on GPUs. Only `make test SUITE=gpu,real-gpu` collects these tests."""
 
 import json
 from collections.abc import Iterator
@@ -52,6 +52,12 @@ def test_nccl_works_inside_the_sites_sandbox(tmp_path: Path, strategy: Strategy)
     )
     assert checks["trial round"].state == "ok", checks["trial round"].detail
     assert "cuda:1" in checks["device"].detail
+
+
+def test_one_worker_trains_on_the_gpu_inside_its_sandbox(tmp_path: Path) -> None:
+    spec, site = make_task(tmp_path, "builtin"), make_hospital_with_workers(tmp_path, "cuda", {}).site_file()
+    parent = (tmp_path / "task/adapter.safetensors").read_bytes()
+    assert decode_success(run_request(site, spec, "train", parent)).device == "cuda"
 
 
 def test_idle_site_returns_its_gpu_memory(tmp_path: Path) -> None:
