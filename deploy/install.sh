@@ -25,6 +25,8 @@ require_packages() {
 install_from_source() {
   cd "$here/.."
   require_packages python3-venv acl
+  # Triton compiles a Python module when PyTorch or a trainer first runs one of its GPU kernels.
+  [[ $role != hospital ]] || require_packages gcc libc6-dev python3-dev
   if [[ $role == hub ]]; then
     # Only for the dashboard's browser libraries.
     command -v npm > /dev/null || require_packages npm

@@ -4,6 +4,8 @@ Importing this module does not import torch, which a node does not have.
 """
 
 import os
+import shutil
+import sysconfig
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -86,6 +88,20 @@ def select_device(setting: DeviceSetting) -> "torch.device":
             'root; to use the CPU, set device = "cpu" or, for a single command, CUDA_VISIBLE_DEVICES=""'
         ) from error
     return device
+
+
+def configure_determinism(device: "torch.device") -> None:
+    """Make this process prefer deterministic kernels on a CPU, and the fastest ones on a GPU (ADR 0114)."""
+    import torch
+
+    torch.set_deterministic_debug_mode("warn" if device.type == "cpu" else "default")
+
+
+def list_missing_build_tools() -> list[str]:
+    """Return what this machine lacks for Triton, which compiles a Python module at its first use of a GPU."""
+    has_compiler = shutil.which("gcc") or shutil.which("clang")
+    has_headers = Path(sysconfig.get_path("include", "posix_prefix"), "Python.h").exists()
+    return [name for name, found in (("gcc", has_compiler), ("Python's headers", has_headers)) if not found]
 
 
 def require_attention(attn_implementation: AttnImplementation | None, device: "torch.device") -> None:

@@ -15,6 +15,25 @@ from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|Cannot allocate memory|bad_alloc")
 """Matches PyTorch's errors for CPU allocation failures, which have no exception class of their own."""
 
+TRITON_REMEDY = "on Debian, run `apt-get install gcc libc6-dev python3-dev`"
+_GPU_ERRORS = {
+    r"does not have a deterministic implementation": (
+        "the code demands deterministic kernels, and an operator has none; pass warn_only=True to "
+        "torch.use_deterministic_algorithms"
+    ),
+    r"Failed to find C compiler|cuda_utils\.c|__triton_launcher\.c": (
+        f"Triton cannot compile its module; {TRITON_REMEDY}"
+    ),
+    r"Expected all tensors to be on the same device|can't convert cuda": (
+        "the code mixes tensors on the GPU and on the CPU; move them to one device"
+    ),
+    r"\" not implemented for '": "an operator lacks this data type on this device",
+    r"device-side assert": "a kernel's assertion failed, usually for an index that is out of range",
+    r"no kernel image is available": "this build of PyTorch does not support the GPU; install one that does",
+    r"CUDA error|CUBLAS_STATUS_|CUDNN_STATUS_|NCCL error": "CUDA has failed; check `nvidia-smi` and `dmesg`",
+}
+"""Explanations by a pattern in a library's message. They are fixed, so that they cannot quote a record."""
+
 PROCESS_KILLED_MESSAGE = (
     "its process was killed or lost its connection; the usual cause is running out of memory "
     f"({REDUCE_MEMORY_HINT})"
@@ -138,8 +157,20 @@ def summarize_error(error: BaseException) -> str:
     return next(iter(str(error).strip().splitlines()), type(error).__name__)
 
 
+def explain_gpu_error(message: str) -> str:
+    """Return a colon and the cause of a known error of GPU code, or an empty string. Quotes nothing.
+
+    Args:
+        message: A library's message, or one to which an untrusted process has added this explanation.
+    """
+    for pattern, cause in _GPU_ERRORS.items():
+        if cause in message or re.search(pattern, message):
+            return f": {cause}"
+    return ""
+
+
 def redact_error(what: str, error: BaseException) -> JobFailedError:
-    """Wrap a third-party exception, keeping only its type and location: its message may quote a record.
+    """Wrap a third-party exception as its type, location and any known cause: its message may quote a record.
 
     Args:
         what: What failed, as the subject of the new message.
@@ -147,4 +178,4 @@ def redact_error(what: str, error: BaseException) -> JobFailedError:
     """
     frame = traceback.extract_tb(error.__traceback__)[-1]
     where = f"{Path(frame.filename).name} line {frame.lineno}"
-    return JobFailedError(f"{what} failed: {type(error).__name__} in {where}")
+    return JobFailedError(f"{what} failed: {type(error).__name__} in {where}{explain_gpu_error(str(error))}")

@@ -13,6 +13,8 @@ x-node: &node
 x-hospital: &hospital
   <<: *hardened
   image: localhost/collegium-hospital:${COLLEGIUM_VERSION:-0.1.0}
+  # In the doctor's trial on a GPU, Triton loads a module that it has compiled here.
+  tmpfs: ["/tmp:exec"]
 
 services:
   # The signer and the SuperNode. They get neither the server's key nor the CA's.

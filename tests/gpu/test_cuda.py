@@ -1,8 +1,7 @@
-"""Training and the sandbox on a real GPU. Only `make test SUITE=gpu` collects these tests."""
+"""Training and the sandbox on a GPU. Only `make test SUITE=gpu,real-gpu` collects these tests."""
 
 from pathlib import Path
 
-import numpy as np
 import pytest
 import torch
 
@@ -33,13 +32,10 @@ def test_auto_selects_the_gpu() -> None:
 
 @pytest.mark.parametrize("method", ADAPTERS)
 @pytest.mark.parametrize("precision", ["float32", "bfloat16", "float16", "nf4"])
-def test_training_matches_the_cpu_and_is_deterministic(
-    context: ChatTask, precision: str, method: str
-) -> None:
-    on_cpu, first, second = (train_on(context, device, precision, method) for device in ("cpu", GPU, GPU))
-    assert first.dropped_examples == 0
-    assert first.last_loss_nats == pytest.approx(on_cpu.last_loss_nats, rel=0.05)
-    np.testing.assert_equal(first.tensors, second.tensors)
+def test_training_matches_the_cpu(context: ChatTask, precision: str, method: str) -> None:
+    on_cpu, on_gpu = (train_on(context, device, precision, method) for device in ("cpu", GPU))
+    assert on_gpu.dropped_examples == 0
+    assert on_gpu.last_loss_nats == pytest.approx(on_cpu.last_loss_nats, rel=0.05)
 
 
 @pytest.mark.parametrize("attention", ["sdpa", pytest.param("flash_attention_2", marks=pytest.mark.real_gpu)])

@@ -39,7 +39,7 @@ from tier_local.site.policy.network_policy import pin_approved_policies
 Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]
 """Runs a job, given its inputs by digest and its output folder; returns the outcome and any trained adapter.
 
-All runners use the same server and site code. Without noise, equal jobs therefore give identical results.
+All runners use the same server and site code. On a CPU and without noise, equal jobs give identical results.
 """
 
 

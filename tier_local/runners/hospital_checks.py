@@ -21,8 +21,8 @@ from collegium.system.checks import (
 )
 from contracts.task import TaskSpec
 from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE
-from tier_local.devices import count_gpus, may_use_gpu
-from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
+from tier_local.devices import count_gpus, list_missing_build_tools, may_use_gpu
+from tier_local.errors import PROCESS_KILLED_MESSAGE, TRITON_REMEDY, InnerRoundError, PolicyRefusalError
 from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server
@@ -70,6 +70,7 @@ def hospital_checks(
     own = [
         *sandbox,
         *_check_worker_network(hospital),
+        *_check_build_tools(hospital),
         policy,
         egress_log,
         _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
@@ -115,6 +116,15 @@ def _run_check(name: str, check: Callable[[], str]) -> Check:
 def _check_worker_network(hospital: HospitalSettings) -> Iterator[Check]:
     if hospital.workers is not None and hospital.workers.machines > 1:
         yield note("workers' network", f"{PLAIN_TRAFFIC_RISK}. Isolate their network with a firewall")
+
+
+def _check_build_tools(hospital: HospitalSettings) -> Iterator[Check]:
+    if may_use_gpu(hospital.site_file().local_device) and (missing := list_missing_build_tools()):
+        yield note(
+            "compiler",
+            f"this machine lacks {' and '.join(missing)}, without which the GPU kernels that PyTorch and "
+            f"trainers write in Triton fail; {TRITON_REMEDY}",
+        )
 
 
 def _check_policy(hospital: HospitalSettings) -> str:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import copy
 import hashlib
-import os
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -27,7 +26,7 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import StepRange, Training
-from tier_local.devices import AttnImplementation, select_device
+from tier_local.devices import AttnImplementation, configure_determinism, select_device
 from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.training import dp_sgd
 from tier_local.training.adapters.attached import to_numpy
@@ -81,7 +80,7 @@ class TrainedAdapter:
 class Learner:
     """Trains and evaluates adapters on one base model, which it loads once.
 
-    Enables PyTorch's deterministic algorithms for the whole process.
+    Calls `configure_determinism`, which affects the whole process.
 
     Args:
         kind: The task's kind, which supplies the model.
@@ -103,12 +102,9 @@ class Learner:
         *,
         catches_errors: bool = False,
     ) -> None:
-        # cuBLAS is deterministic only with a fixed workspace size, set before its first use.
-        os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
-        os.environ.setdefault("FLASH_ATTENTION_DETERMINISTIC", "1")
         torch.set_num_threads(threads)
-        torch.use_deterministic_algorithms(True)
         self.device = device or select_device("auto")
+        configure_determinism(self.device)
         self._kind, self._spec = kind, spec
         self._boundary = ErrorBoundary(is_strict=not catches_errors)
         self.model = self._load(kind, attn_implementation)
@@ -147,7 +143,7 @@ class Learner:
             progress: Called with `(steps done, total steps)`, counted over the whole round.
             steps: The part of the round to train. Default: all of it.
             resume: A checkpoint from a call with the same other arguments. Its steps are not repeated, and
-                the result is identical.
+                on a CPU the result is identical.
             save: Called with a checkpoint between steps, so rarely that it takes about 2 % of the time.
             patients: The indices of each patient's examples. Required by differential privacy.
         """

@@ -1,4 +1,4 @@
-"""The state of the built-in training loop between two steps, from which it continues bit for bit."""
+"""The state of the built-in training loop between two steps, from which it continues without loss."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Device, precision and attention settings, as far as they can be tested without a GPU."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -99,6 +100,19 @@ def test_doctor_fails_without_the_gpu(tmp_path: Path) -> None:
 def test_doctor_notes_a_gpu_that_auto_does_not_use(tmp_path: Path, machine: Path) -> None:
     (machine / "0000:01:00.0").mkdir()
     assert run_doctor(make_hospital(tmp_path, "auto"))["device"].state == "note"
+
+
+@pytest.mark.parametrize("has_tools", [False, True])
+@pytest.mark.parametrize("device", ["cpu", "cuda"])
+def test_doctor_notes_that_a_gpu_needs_a_compiler(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, device: str, has_tools: bool
+) -> None:
+    (tmp_path / "Python.h").touch()
+    (tmp_path / "gcc").touch(0o755 if has_tools else 0o644)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("tier_local.devices.sysconfig", SimpleNamespace(get_path=lambda *_: tmp_path))
+    monkeypatch.setattr("tier_local.runners.hospital_checks._check_device", lambda _: [])
+    assert ("compiler" in run_doctor(make_hospital(tmp_path, device))) == (device == "cuda" and not has_tools)
 
 
 @pytest.mark.parametrize("method", ADAPTERS)

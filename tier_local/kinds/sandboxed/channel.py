@@ -18,7 +18,7 @@ from contracts.sanitize import sanitize_line, truncate_middle
 from contracts.task.data import ModuleData
 from tier_local import wire
 from tier_local.data.records import InvalidRecordError
-from tier_local.errors import PluginError
+from tier_local.errors import PluginError, explain_gpu_error
 from tier_local.plugins.process import start_isolated
 from tier_local.plugins.store import Plugin
 
@@ -94,8 +94,9 @@ class KindChannel:
             case ["failure" | "rejected", str(message)]:
                 if is_withheld:
                     raise PluginError(
-                        f"the kind {self._data.kind} failed in `{method}`; its message could quote a "
-                        "record, so only `collegium check` and `collegium simulate` show it"
+                        f"the kind {self._data.kind} failed in `{method}`{explain_gpu_error(message)}; its "
+                        "message could quote a record, so only `collegium check` and `collegium simulate` "
+                        "show it"
                     )
                 raise PluginError(_clean(message))
             case ["out_of_memory", "gpu" | "memory" as device]:

@@ -243,7 +243,6 @@ class _SandboxedModel(ModuleModel):
         settings = {
             "spec": spec.canonical_bytes().decode(),
             "threads": torch.get_num_threads(),
-            "is_deterministic": torch.are_deterministic_algorithms_enabled(),
             "gpu_memory_fraction": fraction,
         }
         self._batch_size = spec.training.micro_batch_size or spec.training.batch_size

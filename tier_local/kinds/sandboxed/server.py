@@ -24,7 +24,8 @@ from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from tier_local import wire
 from tier_local.data.records import InvalidRecordError, Record
-from tier_local.errors import InnerRoundError, is_out_of_memory
+from tier_local.devices import configure_determinism
+from tier_local.errors import InnerRoundError, explain_gpu_error, is_out_of_memory
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.module import ArrayExample, Drafter, ModuleKind, ModuleModel
 from tier_local.kinds.sandboxed.loader import import_plugin_kind
@@ -164,8 +165,8 @@ class KindServer:
         if self._loaded is None or self._loaded[0] != model:
             self._loaded = None
             torch.set_num_threads(model["threads"])
-            torch.use_deterministic_algorithms(model["is_deterministic"])
             device = torch.device("cpu" if model["gpu_memory_fraction"] is None else "cuda")
+            configure_determinism(device)
             if device.type == "cuda":
                 torch.cuda.set_per_process_memory_fraction(model["gpu_memory_fraction"])
             self._loaded = model, self._kind.load_model(_parse_spec(model["spec"]), device, None)
@@ -184,7 +185,7 @@ class KindServer:
             -1
         ]
         cause = f"{type(error).__name__} in {Path(frame.filename).name} line {frame.lineno}"
-        detail = f": {error}" if method in _SEE_NO_RECORD else ""
+        detail = f": {error}" if method in _SEE_NO_RECORD else explain_gpu_error(str(error))
         return ["failure", f"the kind {self._data.kind} failed: {cause}{detail}"]
 
 
