@@ -45,14 +45,17 @@ comma := ,
 help: ## show this list
 	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
 
-$(VENV)/.ready: pyproject.toml constraints.txt
+# The extra `dev` includes `demo`.
+$(VENV)/.demo: EXTRA := demo
+$(VENV)/.ready: EXTRA := dev
+$(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
 	@test -x $(BIN)/pip || $(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' || { \
 	  echo "error: Collegium needs Python 3.11, 3.12 or 3.13, but $(PYTHON) is another version; set PYTHON=/path/to/python" >&2; \
 	  exit 1; }
 	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --upgrade 'pip>=25'
-	$(BIN)/pip install --quiet $(if $(TORCH_INDEX),--extra-index-url $(TORCH_INDEX)) -c constraints.txt -e '.[dev]'
-	touch $@
+	$(BIN)/pip install --quiet $(if $(TORCH_INDEX),--extra-index-url $(TORCH_INDEX)) -c constraints.txt -e '.[$(EXTRA)]'
+	touch $(VENV)/.demo $@
 
 %/node_modules/.ready: %/package.json %/package-lock.json
 	cd $* && npm ci --no-audit --no-fund --loglevel=error
@@ -69,7 +72,7 @@ ifdef SYSTEM
 endif
 
 .PHONY: demo
-demo: setup ## run a whole consortium on this machine; DATA=file, ONE_ROW_PER_PERSON=1, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
+demo: $(VENV)/.demo $(addsuffix /node_modules/.ready,$(EVM) $(DASHBOARD)) ## run a whole consortium on this machine; DATA=file, ONE_ROW_PER_PERSON=1, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/collegium demo --out $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
 	  $(if $(ONE_ROW_PER_PERSON),--one-row-per-person) $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
@@ -108,7 +111,7 @@ format: setup ## format Python and Solidity, and apply ruff's automatic fixes
 	cd $(EVM) && $(FORGE) fmt
 
 .PHONY: bench
-bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,rivals,training,kinds,skew,attacks,privacy,gpu; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
+bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,demo,rivals,training,kinds,skew,attacks,privacy,gpu; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 .PHONY: docs

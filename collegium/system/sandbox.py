@@ -130,6 +130,7 @@ _SOCK_DGRAM = 2
 _PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, _SOCK_SEQPACKET), 0xF
 """SOCK_STREAM and SOCK_SEQPACKET pairs stay connected to each other; a datagram pair can send anywhere."""
 
+_PREFIX = (sys.executable, "-I", "-S", __file__)
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -171,7 +172,7 @@ class Sandbox:
         options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus + ["--nccl"] * self.nccl
         options += ["--isolated"] * self.isolated + ["--loopback-only"] * self.loopback_only
         options += [f"--user={self.user}"] if self.user is not None else []
-        return [sys.executable, "-I", "-S", __file__, *options, "--", *command]
+        return [*_PREFIX, *options, "--", *command]
 
 
 def landlock_version() -> int:
@@ -539,7 +540,12 @@ def _check_result(what: str, result: int) -> int:
     return result
 
 
-def _parse_arguments() -> argparse.Namespace:
+def parse_command(command: Sequence[str]) -> tuple[Sandbox, list[str]] | None:
+    """Return the sandbox and the inner command of a result of `Sandbox.command`; None for other commands."""
+    return _parse_arguments(command[len(_PREFIX) :]) if tuple(command[: len(_PREFIX)]) == _PREFIX else None
+
+
+def _parse_arguments(words: Sequence[str]) -> tuple[Sandbox, list[str]]:
     parser = argparse.ArgumentParser(
         prog="collegium hospital sandbox",
         description="Run a command with access to only the listed paths and ports.",
@@ -567,33 +573,32 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--isolated", action="store_true", help="block IP sockets and new process groups")
     parser.add_argument("--user", metavar="NAME")
     parser.add_argument("command", nargs="+")
-    return parser.parse_args()
+    arguments = parser.parse_args(words)
+    sandbox = Sandbox(
+        read=tuple(arguments.read),
+        write=tuple(arguments.write),
+        keep_folders=tuple(arguments.keep_folders),
+        connect_ports=tuple(arguments.connect or ()) if arguments.connect or arguments.no_network else None,
+        loopback_only=arguments.loopback_only,
+        unix_sockets=arguments.unix_sockets,
+        gpus=arguments.gpus,
+        nccl=arguments.nccl,
+        isolated=arguments.isolated,
+        user=arguments.user,
+    )
+    return sandbox, arguments.command
 
 
 def main() -> None:
     """Enter the sandbox that the command line describes, and exec the command."""
-    arguments = _parse_arguments()
-    ports = tuple(arguments.connect or ()) if arguments.connect or arguments.no_network else None
+    sandbox, command = _parse_arguments(sys.argv[1:])
     try:
-        enter_sandbox(
-            Sandbox(
-                read=tuple(arguments.read),
-                write=tuple(arguments.write),
-                keep_folders=tuple(arguments.keep_folders),
-                connect_ports=ports,
-                loopback_only=arguments.loopback_only,
-                unix_sockets=arguments.unix_sockets,
-                gpus=arguments.gpus,
-                nccl=arguments.nccl,
-                isolated=arguments.isolated,
-                user=arguments.user,
-            )
-        )
-        os.execvp(arguments.command[0], arguments.command)
+        enter_sandbox(sandbox)
+        os.execvp(command[0], command)
     except SandboxError as error:
         sys.exit(f"cannot enter the sandbox: {error}")
     except OSError as error:
-        sys.exit(f"{arguments.command[0]}: {error.strerror}")
+        sys.exit(f"{command[0]}: {error.strerror}")
 
 
 if __name__ == "__main__":

@@ -19,6 +19,8 @@ from enum import Enum, auto
 from pathlib import Path
 from queue import Empty, SimpleQueue
 
+from collegium.system import forking
+
 _POLL_S = 0.2
 _MAX_WAIT_S = 5.0
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -107,7 +109,7 @@ class Child:
         is_watched = program.isolation is Isolation.WATCHED_GROUP
         watchdog = ["/bin/sh", "-c", _GROUP_WATCHDOG, str(round(program.stop_grace_s / _POLL_S))]
         with nullcontext() if program.log_file is None else program.log_file.open("ab") as log:
-            self.process = subprocess.Popen(
+            self.process = forking.popen(
                 [*(watchdog if is_watched else ()), *program.command],
                 stdin=subprocess.PIPE if is_watched else subprocess.DEVNULL,
                 stdout=log,

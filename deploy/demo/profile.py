@@ -14,6 +14,8 @@ NETWORK_NAMES = ("oncology", "internal", "senses", "perinatal")
 HOSPITALS_PER_NETWORK = 2
 
 _HERE = Path(__file__).parent
+_SHARED_MEMORY_GB, _HOSPITAL_MEMORY_GB = 4.0, 0.375
+"""From `make bench ONLY=demo`."""
 
 
 @dataclass(frozen=True)
@@ -31,6 +33,11 @@ class Profile:
     def hospitals(self) -> tuple[str, ...]:
         """The hospitals' names, which are the same in every network."""
         return tuple(f"hospital-{number}" for number in range(1, self.hospitals_per_network + 1))
+
+    @property
+    def memory_gb(self) -> float:
+        """The memory that a run needs on a CPU, with a model no larger than SmolLM2-135M."""
+        return _SHARED_MEMORY_GB + _HOSPITAL_MEMORY_GB * len(self.networks) * self.hospitals_per_network
 
     def with_privacy(self) -> Self:
         """Return the variant of this profile with differential privacy and secure aggregation."""

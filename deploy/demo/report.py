@@ -8,9 +8,11 @@ from pathlib import Path
 from pydantic import BaseModel, ConfigDict, Field
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
+from contracts.sanitize import sanitize_excerpt
 from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
 from deploy.consortium.layout import RunLayout, write_json
 from deploy.demo.evaluation import ROUND_PREFIX
@@ -149,9 +151,11 @@ def _read_round_journal(
 
 
 def print_report(report: RunReport, layout: RunLayout, console: Console) -> None:
-    """Print the test results, the tables of rounds and points, the verification, and the run's files."""
-    console.out(report.test_set, end="\n\n")
+    """Print the test results, the rounds and points, some predictions, the verification, and the files."""
+    console.out(report.test_set.model_copy(update={"samples": ()}), end="\n\n")
     console.print(_round_table(report), _points_table(report))
+    if report.test_set.samples:
+        console.print(_sample_table(report.test_set))
     if report.verified:
         console.out("Verified: every round was recomputed from the chain and the artifacts.")
     else:
@@ -198,6 +202,14 @@ def _round_table(report: RunReport) -> Table:
             f"{sum(entry.bytes.values()) / 1e6:.1f}",
             f"{sum(entry.seconds[phase] for phase in PHASES if phase in entry.seconds):.0f}",
         )
+    return table
+
+
+def _sample_table(evaluation: Evaluation) -> Table:
+    table = Table("test record", "correct", *evaluation.samples[0].completions, title="Predictions")
+    for sample in evaluation.samples:
+        texts = (sample.prompt, sample.reference, *sample.completions.values())
+        table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
     return table
 
 

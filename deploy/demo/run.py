@@ -31,19 +31,22 @@ from deploy.demo.profile import Profile
 from deploy.demo.report import AuditReport, RunReport, build_round_report, plot_learning_curve
 from deploy.hub.proxy import find_nginx
 from tier_local.data.records import HELDOUT_FILE, count_lines
+from tier_local.devices import count_gpus
 from tier_local.evaluation.results import FEDERATED, Evaluation
 from tier_local.hospital.operations import Hospital
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
+from tier_local.models.float32_copy import write_float32_copy
 from tier_local.run import Run
+from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.resources import within_free_memory
 from tier_local.site.simulated import ApprovalOptions
 from tier_local.tasks.task import Task
 
 MIN_RECORDS_FOR_GROUPS = 10
 """Held-out records per hospital: twice the default ``min_group_records``, as some may be too long to use."""
-NUM_SAMPLES = 3
-"""Sample completions to show after a run on custom data."""
+NUM_SAMPLES = 5
+"""Test records for which the report shows the predictions before and after training."""
 
 
 @dataclass(frozen=True)
@@ -165,8 +168,10 @@ class DemoRun:
         """
         if self.options.proxy:
             find_nginx()  # Fail now, not after minutes of work.
+        self.hub.supervisor.share_imports(trains=self.options.inner is InnerMode.DEPLOYED)
         with self._step("prepare", "Preparing the hospitals' data and the base model"):
             consortium = self._create_consortium(self._prepare_data())
+            return_freed_memory()
         options = self.options
         with self._step("hub", "Starting the chain, the hub and the council"):
             self.hub.start(collateral=COLLATERAL if options.money else None)
@@ -207,9 +212,12 @@ class DemoRun:
     def _create_consortium(self, draft: Task) -> Consortium:
         """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
         layout = self.layout
-        draft.load_kind()  # Fetches the model and imports PyTorch, which must not count against the limit.
+        # Fetches the model and imports PyTorch, which must not count against the limit.
+        model_folder = draft.load_kind().model_folder
         with within_free_memory():
             task = BuiltTask.read(draft.build(layout.task).folder, **self.profile.terms)
+            if model_folder and task.spec.base_model.precision == "float32" and not count_gpus():
+                write_float32_copy(model_folder)
         # So that the dashboard can show what left each hospital, and why a job failed.
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:
@@ -236,8 +244,7 @@ class DemoRun:
         for result in running.follow_rounds(task):
             save_round(run, result)
             is_last = len(run.rounds) == running.consortium.task.terms.rounds
-            samples = NUM_SAMPLES if is_last and self.options.custom_data is not None else 0
-            evaluator.add_round(self.hub.client, task, result, samples)
+            evaluator.add_round(self.hub.client, task, result, NUM_SAMPLES if is_last else 0)
 
     def _add_baselines(self, consortium: Consortium, run: Run, evaluator: BackgroundEvaluator) -> Evaluation:
         self.console.print("Training the baselines: each network alone, and centrally")

@@ -14,6 +14,7 @@ import tomlkit
 
 from collegium.http.proxies import build_no_proxy_env
 from collegium.machine.units import COLLEGIUM_PROGRAM
+from collegium.system.forking import execute
 from collegium.system.sandbox import NO_SANDBOX_VARIABLE
 from collegium.system.supervisor import Isolation, Program, RestartPolicy, supervise
 from deploy.hub.certificates import key_path
@@ -85,10 +86,10 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
         os.execve(command[0], command, _environment_without_settings())
     system_users.become(user)
     if component is Component.SUPERLINK:
-        os.execve(sys.executable, _superlink_command(settings), superlink_environment(settings))
+        execute(_superlink_command(settings), superlink_environment(settings))
     if component is Component.WORKER:
         write_flower_connection(settings)
-    os.execl(COLLEGIUM_PROGRAM, COLLEGIUM_PROGRAM, "hub", "serve" if component is Component.API else "worker")
+    execute([str(COLLEGIUM_PROGRAM), "hub", "serve" if component is Component.API else "worker"], os.environ)
 
 
 def flower_connection_file(settings: Settings) -> Path:

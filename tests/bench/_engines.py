@@ -11,9 +11,12 @@ from pathlib import Path
 from typing import Literal
 
 from contracts.adapter.manifest import Tensors
+from deploy.consortium.deployed.services import BIN
+from deploy.consortium.layout import RunLayout
+from deploy.demo.report import RunReport
 from tests.bench._engine_job import RESULT_FILE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
-from tests.bench._tasks import Task
+from tests.bench._tasks import PROFILE, Task, add_model, make_scratch_folder
 from tests.support.paths import REPOSITORY
 from tier_local.runners.environment import SITE_ENVIRONMENT
 
@@ -63,6 +66,14 @@ def run_engine(engine: Literal["flower", "nvflare"], task: Task) -> EngineRun:
         wall_s = time.monotonic() - start_s
         traffic = json.loads((work / TRAFFIC_FILE).read_bytes()) if engine == "flower" else []
         return EngineRun(task.spec.manifest.decode((work / RESULT_FILE).read_bytes()), wall_s, traffic)
+
+
+def run_demo() -> RunReport:
+    """Run `collegium demo` in a new folder."""
+    layout = RunLayout(make_scratch_folder() / "demo")
+    options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={add_model()}"]
+    run_process([str(BIN / "collegium"), "demo", *options])
+    return RunReport.model_validate_json(layout.report.read_bytes())
 
 
 def run_process(command: list[str], environment: dict[str, str] | None = None) -> None:

@@ -9,14 +9,11 @@ from dataclasses import replace
 from statistics import fmean
 
 from contracts.adapter.manifest import Tensors
-from deploy.consortium.deployed.services import BIN
-from deploy.consortium.layout import RunLayout
-from deploy.demo.report import RunReport
-from tests.bench._engines import EngineRun, run_engine, run_process
+from tests.bench._engines import EngineRun, run_demo, run_engine
 from tests.bench._methods import train_federated, train_flat
 from tests.bench._rows import Row
 from tests.bench._runs import SEEDS, evaluate, format_losses, mean_loss, measure, tune_learning_rate
-from tests.bench._tasks import PROFILE, Task, build_demo_task, make_scratch_folder
+from tests.bench._tasks import PROFILE, Task, build_demo_task
 
 _AFTER_THE_ROUNDS = ("verify", "export", "test_set")
 _flower_runs: dict[str, EngineRun] = {}
@@ -39,7 +36,7 @@ def _tuned_for_rivals(task: Task) -> Task:
 
 def _wall() -> Iterator[Row]:
     task = _tuned_for_rivals(build_demo_task(1))
-    report = _run_demo(task)
+    report = run_demo()
     flower = _flower_runs[task.spec.digest] = run_engine("flower", task)
     nvflare = run_engine("nvflare", task)
     results = {"flower": measure(train_in_flower, task), "nvflare": evaluate(task, nvflare.adapter)}
@@ -50,7 +47,7 @@ def _wall() -> Iterator[Row]:
         f"whole demo {report.seconds_total:.0f} s"
     )
     yield Row.without_target("rivals.wall_s.collegium", ours_s, "s", how)
-    for name, rival in (("flower", flower), ("nvflare", nvflare)):
+    for name, rival, target in (("flower", flower, 1.6), ("nvflare", nvflare, 1.2)):
         how = (
             "from the start of its process to the end, on prepared data and without evaluation; test loss "
             f"{results[name].test_nats:.3f}, without an engine "
@@ -58,7 +55,7 @@ def _wall() -> Iterator[Row]:
         )
         yield Row.without_target(f"rivals.wall_s.{name}", rival.wall_s, "s", how)
         how = f"{ours_s:.0f} s against {rival.wall_s:.0f} s, one after the other"
-        yield Row.at_most(f"rivals.wall_vs_{name}", ours_s / rival.wall_s, "×", 2, how)
+        yield Row.at_most(f"rivals.wall_vs_{name}", ours_s / rival.wall_s, "×", target, how)
     ours_bytes = [each.bytes["to_nodes"] + each.bytes["from_nodes"] for each in report.rounds]
     # The tiny form has only one round.
     ours_mb, flower_mb = (fmean(rounds[1:] or rounds) / 1e6 for rounds in (ours_bytes, flower.round_bytes))
@@ -66,13 +63,6 @@ def _wall() -> Iterator[Row]:
     yield Row.without_target("rivals.outer_mb.collegium", ours_mb, "MB", how)
     yield Row.without_target("rivals.outer_mb.flower", flower_mb, "MB", how)
     yield Row.at_most("rivals.outer_bytes_vs_flower", ours_mb / flower_mb, "×", 1 / 30, how)
-
-
-def _run_demo(task: Task) -> RunReport:
-    layout = RunLayout(make_scratch_folder() / "demo")
-    options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={task.model_cache}"]
-    run_process([str(BIN / "collegium"), "demo", *options])
-    return RunReport.model_validate_json(layout.report.read_bytes())
 
 
 def _loss() -> Iterator[Row]:

@@ -96,7 +96,9 @@ def test_a_round_without_money_is_final_and_verified(
     assert process.wait(timeout=60) == 0, output
     assert attempts.succeeded == []
     assert "letters.csv" in copy.output
-    assert "\nround 1: " in output
+    assert any(
+        line.partition(",")[0] in output for line in (tmp_path / "letters.csv").read_text().split()[1:]
+    )
 
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     rounds = report["rounds"]

@@ -16,6 +16,7 @@ from typing import Any
 import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
+from collegium.system.forking import fork_server
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
@@ -28,7 +29,6 @@ from tier_local.provisioning.provision import (
     create_ca,
     issue_kit,
     read_ca_fingerprint,
-    shared_nvflare_process,
 )
 from tier_local.report import Progress
 from tier_local.runners.participant import LOG_FILE
@@ -203,7 +203,14 @@ def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
     return file
 
 
-@shared_nvflare_process()
+@contextmanager
+def shared_nvflare_imports() -> Iterator[None]:
+    """Fork the block's `nvflare` commands from one server, which saves about a second for each."""
+    with fork_server(["nvflare.cli"], os.environ):
+        yield
+
+
+@shared_nvflare_imports()
 def provision_locally(folder: Path, network: str, host: str, port: int, sites: Sequence[str]) -> None:
     """Create a CA and the kits of the server, the sites and the node, each in a subfolder."""
     create_ca(folder / "ca", network, host, port)

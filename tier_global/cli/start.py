@@ -11,6 +11,7 @@ from pathlib import Path
 
 from collegium.http.proxies import record_service_proxy
 from collegium.system.api_settings import build_api_command
+from collegium.system.forking import keep_fork_server
 from collegium.system.privileges import Account, UnsafePathError, require_delegated
 from collegium.system.processes import die_with_parent
 from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
@@ -72,6 +73,7 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
     if parent is not None:
         # Only after switching users, because the kernel clears the parent-death signal when the UID changes.
         die_with_parent(parent)
+    keep_fork_server()
     read_deployment(config)
     if NodePart.SIGNER in parts or config.signer_socket is None:
         read_key(config.key_file)

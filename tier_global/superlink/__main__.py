@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from collegium.http.proxies import find_outbound_port
+from collegium.system import forking
 from collegium.system.files import write_private
 from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_support
 from tier_global.flower.bundle import installed_bundle
@@ -75,6 +76,7 @@ def main() -> int:
     Writes a new secret with which it authenticates to the SuperLink, and stops the SuperLink on SIGTERM,
     SIGINT or SIGHUP. Returns its exit code. Exits at once if sandboxing is required and unavailable.
     """
+    forking.keep_fork_server()
     settings = SuperLinkSettings.from_options(sys.argv[1:])
     configure_logging()
     try:
@@ -87,7 +89,7 @@ def main() -> int:
     secret_file = home / "superexec.secret"
     write_private(secret_file, secrets.token_hex(32))
     sandbox = Sandbox(read=settings.reads, write=(home, *settings.writes))
-    superlink = subprocess.Popen(
+    superlink = forking.popen(
         sandbox.command(
             [
                 *(sys.executable, "-P", "-m", "tier_global.superlink.daemon", str(os.getpid())),

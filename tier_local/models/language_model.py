@@ -24,6 +24,7 @@ from tier_local.devices import AttnImplementation, require_attention
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.models import packing
 from tier_local.models.auto_class import load_config, resolve_auto_class
+from tier_local.models.float32_copy import find_float32_copy
 from tier_local.models.mapped_weights import exempt_from_memory_limit
 from tier_local.models.model_files import CONFIG_FILE
 
@@ -43,7 +44,7 @@ def load_model(
 ) -> PreTrainedModel:
     """Load a base model, frozen and with dropout disabled so that training is deterministic.
 
-    On a CPU the weights are memory-mapped, so processes share them.
+    On a CPU, weights that need no conversion are memory-mapped, so processes share them (see `float32_copy`).
 
     Args:
         folder: Local folder of the model.
@@ -62,6 +63,8 @@ def load_model(
         {Feature.FLASH_ATTENTION: uses_flash, Feature.FLOAT32: precision == "float32"}
     ):
         raise InvalidInputError(str(conflict))
+    if precision == "float32" and device.type == "cpu":
+        folder = find_float32_copy(folder) or folder
     options = build_precision_options(folder, precision)
     config = load_config(folder)
     disable_dropout(config)

@@ -17,8 +17,13 @@ from typing import Any
 from nvflare.apis.fl_constant import FLContextKey
 from nvflare.apis.fl_context import FLContext
 from nvflare.apis.job_launcher_spec import JobHandleSpec, JobProcessArgs
+from nvflare.app_common.job_launcher import process_launcher
 from nvflare.app_common.job_launcher.client_process_launcher import ClientProcessJobLauncher
 from nvflare.app_common.job_launcher.server_process_launcher import ServerProcessJobLauncher
+from nvflare.utils.process_utils import ProcessAdapter
+
+from collegium.system.forking import popen
+from collegium.system.patching import patch
 
 MAX_JOBS = 8
 """Concurrent jobs per site. An honest server schedules four, and finished ones linger briefly."""
@@ -53,6 +58,13 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """Return the command line that starts a job's site process with Collegium's NVFlare patches."""
         return _build_command(super().get_command, job_meta, fl_ctx)
+
+
+def launch_jobs_as_forks() -> None:
+    """Make NVFlare start its job processes through this process's fork server, if it has one."""
+    patch(process_launcher, "spawn_process", "b7e3f4fd58b7").replace(
+        lambda command, environment: ProcessAdapter(popen(command, env=environment, start_new_session=True))
+    )
 
 
 def _build_command(get_command: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext) -> str:

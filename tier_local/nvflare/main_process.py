@@ -14,7 +14,9 @@ from pathlib import Path
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 
+from collegium.system.forking import keep_fork_server
 from tier_local.nvflare.driver import register_driver
+from tier_local.nvflare.launchers import launch_jobs_as_forks
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.provisioning.kit import Kit, Role
 
@@ -44,6 +46,8 @@ def main() -> int:
 
     The startup kit named on the command line (`-m`) decides which of the two runs.
     """
+    keep_fork_server()
+    launch_jobs_as_forks()
     kit = load_kit_from_arguments()
     apply_patches(kit)
     register_driver(kit, "main")

@@ -20,9 +20,6 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from contextvars import ContextVar
 from io import BytesIO
 from pathlib import Path
 from site import getuserbase
@@ -30,8 +27,8 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict
 
+from collegium.system import forking
 from collegium.system.files import atomic_write, staging_folder
-from collegium.system.warm_process import WarmProcess
 from tier_local.errors import InvalidInputError
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit, Role
@@ -51,7 +48,6 @@ _SIGNED_FILE = "certificate" + SIGNED_SUFFIX
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
-_shared_process: ContextVar[WarmProcess | None] = ContextVar("nvflare_process", default=None)
 _MAX_REQUEST_BYTES = 1 << 20
 
 
@@ -279,20 +275,6 @@ def issue_kit(
     return install_kit(kit_folder, signed, read_ca_fingerprint(ca_folder))
 
 
-@contextmanager
-def shared_nvflare_process() -> Iterator[None]:
-    """Run this thread's `nvflare` commands in one process, which saves about a second for each.
-
-    That process sees every participant's key, so use it only where one user provisions all of them.
-    """
-    with closing(WarmProcess()) as process:
-        token = _shared_process.set(process)
-        try:
-            yield
-        finally:
-            _shared_process.reset(token)
-
-
 def build_admin_name(network: str) -> str:
     """Return the name in the NVFlare admin certificate with which a network's node submits jobs."""
     return f"node{NODE_NAME_MARKER}{_project_name(network).replace('_', '-')}.local"
@@ -325,36 +307,20 @@ def _run_nvflare(home: Path, *arguments: object) -> dict[str, Any]:
     """Run an `nvflare` command and return its JSON result. NVFlare's audit records go to `home`."""
     # PYTHONUSERBASE keeps Python's user site-packages from moving to `home` along with HOME.
     environment = os.environ | {"HOME": str(home.resolve()), "PYTHONUSERBASE": getuserbase()}
+    command = [sys.executable, "-P", "-m", "nvflare.cli", "--format", "json", *map(str, arguments)]
     try:
-        done = _execute_nvflare(["--format", "json", *map(str, arguments)], environment)
+        done = forking.run(command, _NVFLARE_TIMEOUT_S, env=environment, stderr=subprocess.PIPE)
     except subprocess.TimeoutExpired as error:
         raise InvalidInputError(f"nvflare {arguments[0]} timed out; run the command again") from error
     try:
         output = json.loads(done.stdout.strip().splitlines()[-1])
     except (ValueError, IndexError) as error:
-        raise InvalidInputError(f"nvflare {arguments[0]} failed: {done.stderr.strip()[-300:]}") from error
+        cause = done.stderr.decode(errors="replace").strip()[-300:]
+        raise InvalidInputError(f"nvflare {arguments[0]} failed: {cause}") from error
     if done.returncode != 0 or output.get("status") != "ok":
         raise InvalidInputError(f"nvflare {arguments[0]}: {output.get('message', 'refused')}")
     data: dict[str, Any] = output["data"]
     return data
-
-
-def _execute_nvflare(arguments: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
-    if (process := _shared_process.get()) is None:
-        return subprocess.run(
-            [sys.executable, "-P", "-m", "nvflare.cli", *arguments],
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=_NVFLARE_TIMEOUT_S,
-            check=False,
-        )
-    with tempfile.NamedTemporaryFile("r") as stderr:
-        exit_code, stdout = process.run(
-            "nvflare.cli:main", arguments, environment, Path(stderr.name), _NVFLARE_TIMEOUT_S
-        )
-        return subprocess.CompletedProcess(arguments, exit_code, stdout, stderr.read())
 
 
 def _normalize_fingerprint(fingerprint: str) -> str:

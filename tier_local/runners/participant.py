@@ -22,6 +22,7 @@ from typing import BinaryIO
 from cryptography.x509 import NameOID
 
 from collegium.machine.errors import ConflictError
+from collegium.system import forking
 from collegium.system.checks import check_loopback_sandbox
 from collegium.system.files import try_instance_lock, try_lock
 from collegium.system.processes import ProcessTree
@@ -65,6 +66,7 @@ def serve(kit: Kit) -> None:
             permission to use its port.
         JobFailedError: NVFlare exited right after its first start, or its watchdog process was killed.
     """
+    forking.keep_fork_server()
     _require_servable(kit)
     signals = SignalWaiter()
     plan = SiteFile.load(kit.site_files_folder, kit.name).worker_plan if kit.role is Role.SITE else None
@@ -124,7 +126,9 @@ def _run(
     command, environment = build_sandboxed_command(kit)
     environment |= launcher_environment
     with (kit.folder / LOG_FILE).open("ab") as log:
-        process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        process = forking.popen(
+            command, env=tree.environment(environment), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+        )
     next_certificate_check_s = 0.0
     while not signals.should_stop:
         if time.monotonic() >= next_certificate_check_s:

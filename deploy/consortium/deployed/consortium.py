@@ -36,7 +36,6 @@ from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
 from tier_global.keys import create_key
 from tier_global.node.config import NodeConfig
 from tier_local.files import mmap_copy
-from tier_local.provisioning.provision import shared_nvflare_process
 
 INVITE_TTL_S = 3_600
 
@@ -84,7 +83,7 @@ class DeployedConsortium:
             inner_backends: By network name, the class of an inner tier that misbehaves, as `module:Class`.
             inner: Where the inner rounds run.
         """
-        with show_step(console, "Starting the networks' nodes and hospitals"), shared_nvflare_process():
+        with show_step(console, "Starting the networks' nodes and hospitals"):
             running = cls(
                 consortium, hub, _create_ordered_keys(hub.layout, consortium.networks), hosts, console
             )
@@ -252,6 +251,7 @@ def deploy_consortium(
     consortium.layout.make()
     console = Console(stderr=True, highlight=False)
     with contain_processes(), closing(LocalHub(consortium.layout, HubAddresses.allocate())) as hub:
+        hub.supervisor.share_imports(trains=True)
         with show_step(console, "Starting the chain, the hub and the council"):
             hub.start()
         yield DeployedConsortium.start(consortium, hub, Hosts(), console, inner_backends or {})

@@ -90,6 +90,7 @@ class LocalHub:
                 raise ConsortiumError(
                     f"this run needs port {port}, which is in use: stop the program that holds it"
                 )
+        self.supervisor.share_imports(trains=False)
         self._start_chain()
         self._start_hub()
 
@@ -147,13 +148,12 @@ class LocalHub:
 
     def serve(self, signals: SignalWaiter) -> None:
         """Block until a stop signal arrives, or raise ``DaemonExitedError`` if a daemon exits."""
-        self.supervisor.warm_process.close()
         while not signals.should_stop:
             self.supervisor.check()
             signals.wait()
 
     def close(self) -> None:
-        """Stop every daemon, and any running command."""
+        """Stop every daemon."""
         self.supervisor.stop()
 
     def _start_chain(self) -> None:

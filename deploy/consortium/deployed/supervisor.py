@@ -6,23 +6,28 @@ Each daemon has its own log, and none is restarted. The daemons' descendants are
 
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
+from collegium.system import forking
 from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from collegium.system.supervisor import Child, Isolation, Program, stop_children
-from collegium.system.warm_process import WarmProcess
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
+from deploy.consortium.deployed.preload import list_modules
 
 POLL_S = 0.25
 STOP_GRACE_S = 10.0
 TAIL_LINES = 15
-_COLLEGIUM = str(Path(sys.executable).with_name("collegium"))
+_FORK_SERVER_ENVIRONMENT = {
+    # Read when the process starts, so a fork cannot choose its own.
+    "GLIBC_TUNABLES": f"glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold={32 << 20}"
+    f":glibc.malloc.trim_threshold={32 << 20}",
+    "OMP_NUM_THREADS": "1",
+}
 
 
 class ConsortiumError(CommandError):
@@ -52,7 +57,15 @@ class Supervisor:
         self._log_folder = log_folder
         self._environment = dict(environment)
         self._daemons: list[Child] = []
-        self.warm_process = WarmProcess()
+        self._fork_server = ExitStack()
+
+    def share_imports(self, *, trains: bool) -> None:
+        """Import the libraries once, in the background, and from now on start Python processes as forks."""
+        with self._log_file("fork-server").open("ab") as log:
+            environment = self._environment | _FORK_SERVER_ENVIRONMENT
+            self._fork_server.enter_context(
+                forking.fork_server(list_modules(trains=trains), environment, log)
+            )
 
     def launch(
         self,
@@ -92,8 +105,6 @@ class Supervisor:
     ) -> str:
         """Run a command to completion, append its output to ``NAME.log``, and return its stdout.
 
-        `collegium` commands for this machine take turns in one process, which imports libraries only once.
-
         Args:
             name: Names the log file, and the command in error messages.
             command: The command line.
@@ -105,20 +116,18 @@ class Supervisor:
         Raises:
             ConsortiumError: The command timed out, or failed; the message then includes the end of its log.
         """
-        log_file = self._log_file(name)
-        try:
-            exit_code, stdout = self._execute(
-                host.command(command), self._environment | dict(environment or {}), log_file, timeout_s
-            )
-        except subprocess.TimeoutExpired as error:
-            raise ConsortiumTimeoutError(
-                f"{name} timed out after {timeout_s:.0f} s; see {log_file}"
-            ) from error
+        log_file, variables = self._log_file(name), self._environment | dict(environment or {})
         with log_file.open("ab") as log:
-            log.write(b"" if secret_output else stdout)
-        if exit_code != 0:
-            raise ConsortiumError(f"{name} failed with exit code {exit_code}; {self._quote_log(name)}")
-        return stdout.decode()
+            try:
+                done = forking.run(host.command(command), timeout_s, env=variables, stderr=log)
+            except subprocess.TimeoutExpired as error:
+                raise ConsortiumTimeoutError(
+                    f"{name} timed out after {timeout_s:.0f} s; see {log_file}"
+                ) from error
+            log.write(b"" if secret_output else done.stdout)
+        if done.returncode != 0:
+            raise ConsortiumError(f"{name} failed with exit code {done.returncode}; {self._quote_log(name)}")
+        return done.stdout.decode()
 
     def wait_for(
         self, condition: Callable[[], bool], description: str, timeout_s: float, *, poll_s: float = POLL_S
@@ -157,31 +166,10 @@ class Supervisor:
         return {daemon.program.name: daemon.process.pid for daemon in self._daemons}
 
     def stop(self) -> None:
-        """Kill the commands' shared process, and stop the daemons in reverse order: SIGTERM, then SIGKILL."""
-        self.warm_process.close()
-        stop_children(self._daemons[::-1])
+        """Stop the daemons in reverse order, with SIGTERM and then SIGKILL, and the fork server."""
+        with self._fork_server:
+            stop_children(self._daemons[::-1])
         self._daemons.clear()
-
-    def _execute(
-        self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
-    ) -> tuple[int, bytes]:
-        """Return a command's exit code and stdout, or raise ``subprocess.TimeoutExpired``."""
-        if command[0] == _COLLEGIUM:
-            exit_code, stdout = self.warm_process.run(
-                "collegium.cli.main:main", command[1:], environment, log_file, timeout_s
-            )
-            return exit_code, stdout.encode()
-        with log_file.open("ab") as log:
-            result = subprocess.run(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=environment,
-                timeout=timeout_s,
-                check=False,
-            )
-        return result.returncode, result.stdout
 
     def _quote_log(self, name: str) -> str:
         lines = self._log_file(name).read_text(errors="replace").splitlines()[-TAIL_LINES:]

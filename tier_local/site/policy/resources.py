@@ -77,7 +77,7 @@ def limit_to_free_memory() -> None:
         return
     own = psutil.Process().memory_info()
     # Leave room for this process's mapped files, above all the base model.
-    limit = own.data + int(_FREE_MEMORY_FRACTION * min(_free_bytes())) - own.shared
+    limit = own.data + int(_FREE_MEMORY_FRACTION * measure_free_bytes()) - own.shared
     if _policy_limit_bytes is not None:
         limit = min(limit, _policy_limit_bytes + count_mapped_bytes())
     set_data_limit(limit)
@@ -101,6 +101,11 @@ def within_free_memory() -> Iterator[None]:
     with restore_memory_limit():
         limit_to_free_memory()
         yield
+
+
+def measure_free_bytes() -> int:
+    """Return the free memory, including swap, of the machine or of a cgroup with less."""
+    return min(_free_bytes())
 
 
 def _free_bytes() -> Iterator[int]:

@@ -18,6 +18,7 @@ from collegium.machine import encryption
 from collegium.machine.api.store import ApiStore
 from deploy.node.operations import Node
 from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
+from tests.support.federation import shared_nvflare_imports
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.flower.bundle import installed_bundle
@@ -67,7 +68,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run("hospital", "withdraw", "--config", folder / "hospital", "--line=1")
 
     (node := folder / "node").mkdir()
-    with provision.shared_nvflare_process():
+    with shared_nvflare_imports():
         provision.create_ca(node / "ca", "aurora", "fl-aurora", 8102)
         for name, kit in (("fl-aurora", "server"), (provision.build_admin_name("aurora"), "admin")):
             (node / kit).mkdir()
@@ -247,7 +248,7 @@ def test_node_knows_which_changes_need_a_restart(node: Path) -> None:
 
 def test_node_renews_the_keys_of_its_server_and_admin(node: Path) -> None:
     before = read_members(node / "members")
-    with provision.shared_nvflare_process():
+    with shared_nvflare_imports():
         run("node", "renew", "--config", node)
     for kit in map(Kit.load, (node / "server", node / "admin")):
         assert kit.has_matching_key()

@@ -130,25 +130,21 @@ def test_host_detects_a_listening_port(host: Host) -> None:
     assert not host.accepts_connections(port, "127.0.0.2")
 
 
-def test_warm_commands_share_a_process_until_one_times_out(tmp_path: Path) -> None:
+def test_commands_are_forked_from_one_server_which_ends_with_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "deploy.consortium.deployed.supervisor.list_modules", lambda **_: ["collegium.cli.main"]
+    )
     collegium, others = str(BIN / "collegium"), set(psutil.Process().children())
-
-    def started() -> set[psutil.Process]:
-        return set(psutil.Process().children()) - others
-
     commands = Supervisor(tmp_path, os.environ)
     with ExitStack() as stack:
         stack.callback(commands.stop)
+        commands.share_imports(trains=False)
         version = commands.run("version", [collegium, "--version"], timeout_s=120, secret_output=True)
         assert version.startswith("collegium")
-        (process,) = started()
         with pytest.raises(ConsortiumError, match="nonsense"):
             commands.run("wrong", [collegium, "nonsense"], timeout_s=120)
-        assert started() == {process}
+        assert len(set(psutil.Process().children()) - others) == 1
         assert (tmp_path / "version.log").read_text() == ""
-
-        process.suspend()
-        with pytest.raises(ConsortiumTimeoutError):
-            commands.run("frozen", [collegium, "--version"], timeout_s=0.1)
-        assert commands.run("again", [collegium, "--version"], timeout_s=120) == version
-    assert not started()
+    assert set(psutil.Process().children()) == others

@@ -1,5 +1,6 @@
 """The demo deletes only folders that it created, and writes no secrets to its logs."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -74,3 +75,15 @@ def test_without_anvil_the_demo_points_to_a_checkout(tmp_path: Path, monkeypatch
     assert (result.exit_code, result.stdout) == (ExitCode.FAILED, "")
     assert "make demo" in result.stderr
     assert not (tmp_path / "run").exists()
+
+
+def test_too_little_memory_is_reported_before_an_earlier_run_is_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with new_run_folder(tmp_path / "run") as layout:
+        layout.report.write_text("{}")
+    monkeypatch.setattr(os, "environ", os.environ.copy())
+    monkeypatch.setattr("tier_local.site.policy.resources.measure_free_bytes", lambda: 5_000_000_000)
+    result = CliRunner().invoke(cli.app, ["--out", str(layout.folder)])
+    assert (result.exit_code, "5.0 GB" in result.stderr) == (ExitCode.FAILED, True)
+    assert layout.report.exists()

@@ -2,10 +2,12 @@
 
 import resource
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
 
+from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.demo.cli import new_run_folder
 from deploy.demo.profile import TINY
 from deploy.demo.run import DemoOptions, DemoRun
@@ -18,7 +20,8 @@ def test_memory_is_limited_only_during_the_build(tmp_path: Path, monkeypatch: py
 
     monkeypatch.setattr("tier_local.site.policy.resources.count_gpus", lambda: 0)
     monkeypatch.setattr(DemoRun, "_prepare_data", lambda _: Task.load(TINY.draft))
-    monkeypatch.setattr(Task, "load_kind", lambda _: None)
+    monkeypatch.setattr(Supervisor, "share_imports", lambda *_, **__: None)
+    monkeypatch.setattr(Task, "load_kind", lambda _: SimpleNamespace(model_folder=None))
     monkeypatch.setattr(Task, "build", build)
     before = resource.getrlimit(resource.RLIMIT_DATA)
     with new_run_folder(tmp_path / "run") as layout, pytest.raises(MemoryError) as raised:
