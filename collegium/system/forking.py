@@ -213,6 +213,7 @@ def _main() -> NoReturn:
 def _serve(connection: socket.socket) -> NoReturn:
     """Fork for each request, until the client closes its connection or dies."""
     try:
+        _reset_signal_handlers()
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         _set_title([_SERVER_TITLE])
         while descriptors := socket.recv_fds(connection, 1, 4)[1]:
@@ -246,7 +247,6 @@ def _start_fork(client: int, *streams: int) -> NoReturn:
         elif request["has_group"]:
             os.setpgid(0, 0)
         _become(request["command"], request["environment"])
-        signal.signal(signal.SIGINT, signal.default_int_handler)
         while os.getppid() == intermediate:
             time.sleep(0.001)
         connection.sendall(str(os.getpid()).encode())
@@ -263,6 +263,14 @@ def _become(command: Sequence[str], environment: dict[str, str]) -> None:
     added = environment.get("PYTHONPATH", "").split(os.pathsep)
     sys.path[:] = dict.fromkeys([*filter(None, added), *sys.path])
     tempfile.tempdir = None
+    _reset_signal_handlers()
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def _reset_signal_handlers() -> None:
+    for number in signal.valid_signals():
+        if callable(signal.getsignal(number)):
+            signal.signal(number, signal.SIG_DFL)
 
 
 def _set_title(command: Sequence[str]) -> None:
@@ -312,8 +320,8 @@ def _run_python(command: Sequence[str]) -> None:
         module, arguments = split
         sys.argv = [module, *arguments]
         # The server may have imported it for its dependencies, and runpy would warn about that.
-        if not hasattr(sys.modules.get(module), "__path__"):
-            sys.modules.pop(module, None)
+        is_package = hasattr(sys.modules.get(module), "__path__")
+        sys.modules.pop(f"{module}.__main__" if is_package else module, None)
         runpy.run_module(module, run_name="__main__", alter_sys=True)
 
 

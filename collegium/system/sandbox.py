@@ -13,7 +13,7 @@ line with ``Sandbox(read=..., write=...).command([...])``. The restrictions appl
 * A process that stays root loses most capabilities, and a private /proc hides other processes.
 
 This file is run as a script for a fast start, so it imports only the standard library. Existing threads are
-not restricted, which is why a process enters the sandbox by starting anew through ``Sandbox.command``.
+not restricted, which is why a process enters the sandbox right after it was started or forked.
 """
 
 import argparse

@@ -9,6 +9,7 @@ from itertools import product, starmap
 from pathlib import Path
 
 from rich.console import Console
+from safetensors import SafetensorError
 
 from collegium.task_folder import BuiltTask
 from contracts.task.base_model import FolderSource
@@ -217,7 +218,11 @@ class DemoRun:
         with within_free_memory():
             task = BuiltTask.read(draft.build(layout.task).folder, **self.profile.terms)
             if model_folder and task.spec.base_model.precision == "float32" and not count_gpus():
-                write_float32_copy(model_folder)
+                try:
+                    write_float32_copy(model_folder)
+                except (OSError, SafetensorError) as error:
+                    warning = f"warning: each hospital will hold its own copy of the base model: {error}"
+                    self.console.print(warning, markup=False)
         # So that the dashboard can show what left each hospital, and why a job failed.
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:

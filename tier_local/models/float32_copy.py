@@ -4,13 +4,13 @@ Without it, each site that trains in float32 on a CPU converts the weights into 
 not part of the model's digest, so it is compared with the model before every use.
 """
 
-import secrets
 import shutil
 from pathlib import Path
 
 import torch
 from safetensors.torch import load_file, save_file
 
+from collegium.system.files import wait_for_lock
 from tier_local.errors import InvalidInputError
 from tier_local.models.mapped_weights import exempt_from_memory_limit
 
@@ -18,10 +18,22 @@ _WEIGHTS_SUFFIX = ".safetensors"
 
 
 def write_float32_copy(folder: Path) -> None:
-    """Write the copy beside a model's folder in the cache, unless it exists or not all weights are 16-bit."""
-    if (copy := _locate(folder)).exists():
-        return
-    partial = copy.with_name(f".{copy.name}-{secrets.token_hex(4)}")
+    """Write the copy beside a model's folder in the cache, unless it exists or not all weights are 16-bit.
+
+    Raises:
+        OSError: The cache is read-only.
+        SafetensorError: The disk is full.
+    """
+    if not (copy := _locate(folder)).exists():
+        with copy.with_name(f".{copy.name}.lock").open("w") as lock:
+            wait_for_lock(lock)
+            if not copy.exists():
+                _convert(folder, copy)
+
+
+def _convert(folder: Path, copy: Path) -> None:
+    # One name, so that the next attempt removes what a killed one has left.
+    shutil.rmtree(partial := copy.with_name(f".{copy.name}"), ignore_errors=True)
     partial.mkdir()
     try:
         for file in folder.iterdir():
@@ -33,17 +45,18 @@ def write_float32_copy(folder: Path) -> None:
                 return
             save_file({name: each.float() for name, each in tensors.items()}, partial / file.name)
             shutil.copymode(file, partial / file.name)
-        if not copy.exists():
-            partial.rename(copy)
+        partial.rename(copy)
     finally:
         shutil.rmtree(partial, ignore_errors=True)
 
 
 def find_float32_copy(folder: Path) -> Path | None:
     """Return the folder of a model's copy, or None. Raises `InvalidInputError` if it is not the model's."""
-    if not (copy := _locate(folder)).is_dir():
+    copy = _locate(folder)
+    try:
+        names = {file.name for file in (*copy.iterdir(), *folder.iterdir())}
+    except (FileNotFoundError, PermissionError):  # A plugin's sandbox can read only the model's own folder.
         return None
-    names = {file.name for file in (*folder.iterdir(), *copy.iterdir())}
     with exempt_from_memory_limit(folder), exempt_from_memory_limit(copy):
         if not all(_is_copy(copy / name, folder / name) for name in names):
             raise InvalidInputError(f"{copy} is not a copy of the base model in {folder}; delete it")

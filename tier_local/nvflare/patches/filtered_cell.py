@@ -31,6 +31,7 @@ from nvflare.fuel.f3.drivers import socket_conn
 from nvflare.fuel.f3.drivers.driver_params import DriverParams
 from nvflare.fuel.f3.message import Message
 from nvflare.fuel.f3.sfm.conn_manager import ConnManager, NullConnection
+from nvflare.fuel.f3.streaming import stream_utils
 from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 from nvflare.fuel.sec.audit import Auditor
@@ -190,6 +191,8 @@ def apply_patches(kit: Kit) -> None:
     resolve_datums_once()
     disable_statistics()
     reduce_stream_overhead()
+    # NVFlare draws this on import. A restarted fork would repeat its IDs, and peers would drop its streams.
+    patch(stream_utils, "sid_base", "30349c06a2f1").replace(time.time_ns() // 1000)
     restrict_handshakes()
     disable_array_downloads()
     patch(Auditor, "add_event", "42d5f08afd7d").replace(_sanitize_audit_fields(Auditor.add_event))

@@ -110,6 +110,18 @@ os.wait() if os.fork() else forking.popen({inner!r}).wait()
     assert not json.loads(run(tmp_path, write_module(tmp_path, "outer", outer)).stdout)["is_fork"]
 
 
+def test_a_fork_does_not_inherit_its_supervisors_signal_handlers(tmp_path: Path) -> None:
+    inner = write_module(tmp_path, "inner", "import signal; signal.raise_signal(signal.SIGTERM)")
+    outer = f"""
+import signal
+from collegium.system import forking
+signal.signal(signal.SIGTERM, lambda *_: None)
+forking.keep_fork_server()
+print(forking.popen({inner!r}).wait())
+"""
+    assert int(run(tmp_path, write_module(tmp_path, "outer", outer)).stdout) == -signal.SIGTERM
+
+
 def test_subprocesses_still_start_after_the_server_was_killed(tmp_path: Path, server: psutil.Process) -> None:
     server.kill()
     assert not json.loads(run(tmp_path, write_module(tmp_path, "describe", DESCRIBE)).stdout)["is_fork"]

@@ -1,11 +1,13 @@
 """Sites on one machine share a 16-bit model's float32 copy, which cannot change what they compute."""
 
+import multiprocessing
 from pathlib import Path
 
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
 
+from collegium.system.sandbox import Sandbox, enter_sandbox
 from deploy.demo import random_llama
 from tier_local.errors import InvalidInputError
 from tier_local.models.float32_copy import find_float32_copy, write_float32_copy
@@ -58,7 +60,19 @@ def test_a_changed_copy_is_refused(folder: Path, change: str) -> None:
         load_model(folder, "float32", CPU)
 
 
+def test_a_sandbox_that_cannot_read_the_copy_uses_the_model(folder: Path) -> None:
+    write_float32_copy(folder)
+
+    def find_in_sandbox() -> None:
+        enter_sandbox(Sandbox(read=(folder,)))
+        assert find_float32_copy(folder) is None
+
+    (child := multiprocessing.get_context("fork").Process(target=find_in_sandbox)).start()
+    child.join(60)
+    assert child.exitcode == 0
+
+
 def test_a_float32_model_gets_no_copy(tmp_path: Path) -> None:
     random_llama.write(folder := tmp_path / "model")
     write_float32_copy(folder)
-    assert list(tmp_path.iterdir()) == [folder]
+    assert [each for each in tmp_path.iterdir() if each.is_dir()] == [folder]
