@@ -71,7 +71,8 @@ class TaskDraft(BaseModel):
     with the same layout to use as the initial adapter. `prompt` and the label fields apply to `choices`
     tasks, and `strata` to `chat` tasks. `max_tokens` and the training fields from `steps` to `rule`
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
-    (all, if empty); the list is not stored on chain.
+    (all, if empty); the list is not stored on chain. A `choices` task has no windows, so there a `too_long`
+    of `split` means `cut`.
 
     The kind `template` keeps the template's whole data section. Any model other than a causal language model
     needs it. `tolerance` and `min_improvement` are in nats, and default to the template's, if it has them.
@@ -97,7 +98,7 @@ class TaskDraft(BaseModel):
     example_text: str | None = None
     example_completion: str | None = None
     max_tokens: StrictInteger | None = None
-    too_long: Literal["cut", "skip"] = "cut"
+    too_long: Literal["split", "cut", "skip"] = "split"
 
     steps: StrictInteger | None = None
     epochs: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None

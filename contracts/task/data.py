@@ -81,20 +81,20 @@ class _LanguageData(_Data):
         template: ``model`` applies the base model's chat template. ``plain`` concatenates the texts, for
             models that are not instruction-tuned.
         system: System message for records that do not have their own.
-        max_tokens: Maximum length of an example.
+        max_tokens: The most tokens that the model sees at once.
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
-            of the completion (``chat``).
+            of the completion (``chat``). ``split`` learns all of a note or conversation, in windows.
     """
 
     template: Literal["model", "plain"] = "model"
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
-    too_long: Literal["skip", "cut"] = "skip"
+    too_long: Literal["skip", "cut", "split"] = "skip"
     columns: ClassVar[tuple[str, ...]] = ()
 
     def _describe_records(self) -> list[tuple[str, str]]:
         rows = [] if self.system is None else [("System text", quote(self.system))]
-        too_long = "left out" if self.too_long == "skip" else "truncated"
+        too_long = {"skip": "left out", "cut": "truncated", "split": "read whole, in windows"}[self.too_long]
         return [*rows, ("Records", f"up to {self.max_tokens} tokens each; longer ones are {too_long}")]
 
 
@@ -147,6 +147,7 @@ class ChoicesData(_LanguageData):
 
     kind: Literal["choices"]
     prompt: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] = "{text}"
+    too_long: Literal["skip", "cut"] = "skip"
     labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)]
     label_words: dict[ShortName, ShortName] | None = None
 

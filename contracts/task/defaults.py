@@ -144,7 +144,7 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
         "adapter": {"target_modules": "all_linear", "layers_to_transform": "all"} if is_lora else {},
         "data": {
             "template": "model" if tags.has_prompts else None,
-            "too_long": "cut" if tags.learns_free_text else "skip",
+            "too_long": "split" if tags.learns_free_text else "skip",
             "stratum_weights": "equal",
             "min_stratum_records": 2,
             # Every seat evaluates every proposal. With 16 seats, this costs about a third of an epoch.

@@ -191,7 +191,7 @@ def _write_records(checked: CheckResult, test_records: int, seed: int, folder: P
 def _check_records(task: Task, file: RowFile) -> tuple[Task, CheckResult]:
     """Validate and encode the records. Truncate free text if over 90% of the records stay usable."""
     if task.spec.data.tags.learns_free_text and task.settings["data"]["max_tokens"] > _CHAT_TOKENS:
-        truncated = task.update(data={"max_tokens": _CHAT_TOKENS})
+        truncated = task.update(data={"max_tokens": _CHAT_TOKENS, "too_long": "cut"})
         # It is raised if every prompt is too long.
         with suppress(InvalidInputError):
             checked = truncated.check([file])

@@ -186,12 +186,14 @@ class Inspection:
     Attributes:
         bins: The index of its bin, for each reported feature of `TaskKind.list_bins`.
         tokens: Its length before truncation, if the task has `max_tokens`.
-        is_skipped: Whether it is too long, and cannot be truncated.
+        is_skipped: Whether it is too long, and can be neither truncated nor split.
+        is_split: Whether it is too long, and the model sees it in windows.
     """
 
     bins: Mapping[str, int] = field(default_factory=dict)
     tokens: int | None = None
     is_skipped: bool = False
+    is_split: bool = False
 
 
 class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):

@@ -33,7 +33,7 @@ class TrainingContext:
         model_folder: Local folder of the base model; None if the task trains from scratch.
         parent: The adapter to start from: float32 arrays by name.
         examples: Objects with `stratum` and the arrays `inputs` and `target`, or for a causal language
-            model `input_ids` and `loss_mask`.
+            model `input_ids` and `loss_mask`. A record that is split into windows has one for each window.
         records: The same records as JSON objects, in the same order, with only the task's columns.
         label_offsets: Add them to a classifier's logits before the loss, or training erases the labels that
             the hospital lacks. None if the task has no labels.

@@ -130,7 +130,7 @@ class Trainer:
             round_index=self._request.count_earlier_inner_rounds(spec),
             model_folder=kind.model_folder,
             parent=self._start,
-            examples=self._dataset.examples,
+            examples=[window for each in self._dataset.examples for window in kind.split_example(each)],
             records=[export_record(record, spec.data) for record in self._dataset.records],
             label_offsets=None if offsets is None else offsets.tolist(),
             # A plugin shuffles anew in every call, so the same seed would repeat the same batches.

@@ -75,6 +75,7 @@ class CheckResult:
             rejected as too long.
         rejected: The rejected records, by reason.
         truncated: Number of usable records that will be truncated.
+        windowed: Number of usable records that will be split into windows.
         features: For each feature, the number of usable records in each of its bins.
     """
 
@@ -85,6 +86,7 @@ class CheckResult:
     lengths: list[int] = field(default_factory=list)
     rejected: dict[str, Rejections] = field(default_factory=dict)
     truncated: int = 0
+    windowed: int = 0
     patients: list[str] = field(default_factory=list)
     sites: list[str] = field(default_factory=list)
     features: dict[str, dict[str, int]] = field(default_factory=dict)
@@ -157,6 +159,7 @@ class CheckResult:
                 "limit": self.data.max_tokens,
                 "over_limit": int((lengths > self.data.max_tokens).sum()),
                 "truncated": self.truncated,
+                "windowed": self.windowed,
             },
             "strata": strata,
             "kept_in_training": 0 if split is None else split.kept_in_training,
@@ -196,7 +199,8 @@ def check_data(
                 result.lengths.append(found.tokens)
                 if found.is_skipped:
                     raise InvalidRecordError("the record", f"longer than max_tokens ({limit})")
-                result.truncated += found.tokens > limit
+                result.truncated += found.tokens > limit and not found.is_split
+                result.windowed += found.is_split
         except (InvalidRecordError, InvalidInputError) as reason:
             name = f"{file.path.name} " if len(result.layouts) > 1 else ""
             result.rejected.setdefault(str(reason), Rejections()).add(f"{name}{file.unit} {row.number}")

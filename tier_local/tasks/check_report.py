@@ -17,18 +17,15 @@ def format_check_report(report: Mapping[str, Any]) -> str:
         *(f"  {each['records']} rejected: {each['reason']} ({_format_locations(each)})" for each in rejected),
     ]
     if tokens and tokens["longest"]:
-        over = tokens["over_limit"]
+        over, kept = tokens["over_limit"], tokens["truncated"] + tokens["windowed"]
+        effect = "split into windows" if tokens["windowed"] else "truncated"
         lines += [
             (
                 f"tokens per record: median {tokens['median']}, 95th percentile {tokens['p95']}, maximum "
                 f"{tokens['longest']}"
             ),
             f"longer than max_tokens ({tokens['limit']}): {over}"
-            + (
-                f", of which {tokens['truncated']} are truncated and {over - tokens['truncated']} skipped"
-                if over
-                else ""
-            ),
+            + (f", of which {kept} are {effect} and {over - kept} skipped" if over else ""),
         ]
     if report["usable"]:
         for feature, counts in report["features"].items():

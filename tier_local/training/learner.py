@@ -1,6 +1,6 @@
 """The built-in training loop, and evaluation of several adapters on the same examples.
 
-Shapes: B examples, S strata.
+Shapes: B examples, W windows, S strata.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ from tier_local.training.task_model import (
     ModelLoader,
     ProgressCallback,
     TaskModel,
+    average_windows,
 )
 from tier_local.training.training_state import (
     CheckpointTimer,
@@ -162,7 +163,7 @@ class Learner:
         batches = list(islice(infinite_batches(rows, training.batch_size, seed), steps.start, steps.stop))
         trained = optimize(lambda index, check: self._backward_and_clip(batches[index], check))
         if trained.dropped_examples == sum(map(len, batches)):
-            self._expose_fault(list(chain(*batches)), lambda one: self.model.backward(one, np.zeros(1)))
+            self._expose_fault(list(chain(*batches)), self._backward_unguarded)
         quarter = max(1, len(steps) // 4)
         distinct = (len(set(chain(*part))) for part in (batches[:quarter], batches[-quarter:]))
         return replace(trained, records_per_loss=min(distinct))
@@ -191,7 +192,7 @@ class Learner:
         rows = self._prepare(examples, batch, self._spec.training.count_steps(len(examples)))
         loss_nats, tokens, dropped = self._backward(rows, partial(progress, 0, 1))
         if dropped == len(rows):
-            self._expose_fault(rows, lambda one: self.model.backward(one, np.zeros(1)))
+            self._expose_fault(rows, self._backward_unguarded)
         self._adapter.module.eval()
         gradient = {}
         for name, parameter in self._adapter.parameters.items():
@@ -394,7 +395,7 @@ class Learner:
         sampled = sample_patients(patients, privacy.sample_rate, privacy.max_records_per_patient)
         dropped = dp_sgd.sum_clipped_gradients(
             self.model,
-            [[rows[index] for index in patient] for patient in sampled],
+            [self._split([rows[index] for index in patient])[0] for patient in sampled],
             training.max_grad_norm,
             training.micro_batch_size or training.batch_size,
             before_pass,
@@ -430,9 +431,16 @@ class Learner:
         self, examples: Sequence[AnyExample], step_tokens: int, check_cancelled: Callable[[], None]
     ) -> NDArray[np.float64]:
         """Set the gradients to those of the examples, with loss scaling in float16; return each loss."""
-        return self._loss_scaler.compute_gradients(
-            partial(self._add_gradients, examples, step_tokens, check_cancelled)
+        windows, sizes = self._split(examples)
+        losses_W = self._loss_scaler.compute_gradients(
+            partial(self._add_gradients, windows, step_tokens, check_cancelled)
         )
+        return average_windows(losses_W, [self.model.count_targets([each]) for each in windows], sizes)
+
+    def _split(self, examples: Sequence[AnyExample]) -> tuple[list[AnyExample], list[int]]:
+        """Return the windows of all examples, and how many each has."""
+        windows = list(map(self._kind.split_example, examples))
+        return list(chain(*windows)), list(map(len, windows))
 
     def _add_gradients(
         self,
@@ -484,6 +492,9 @@ class Learner:
         """After every example was dropped, repeat one so that its error ends the job. No record caused it."""
         if not self._boundary.is_strict and len(set(dropped)) >= _MIN_EXAMPLES_OF_A_FAULT:
             work(dropped[:1])
+
+    def _backward_unguarded(self, examples: Sequence[AnyExample]) -> None:
+        self.model.backward(self._kind.split_example(examples[0])[:1], np.zeros(1))
 
     def _evaluate_unguarded(self, adapter: Tensors | None, examples: Sequence[AnyExample]) -> None:
         self.model.evaluate({"model": adapter}, examples, lambda *_: None, separately=True)

@@ -1,6 +1,6 @@
 """The interface through which the training loop sees a model.
 
-Shapes: B examples.
+Shapes: B examples, W windows.
 """
 
 from __future__ import annotations
@@ -51,6 +51,15 @@ class AnyExample(Protocol):
 
 
 ExampleT = TypeVar("ExampleT", bound=AnyExample)
+
+
+def average_windows(
+    losses_W: NDArray[np.float64], targets_W: Sequence[int], sizes: Sequence[int]
+) -> NDArray[np.float64]:
+    """Return each example's mean loss per target, given its windows' losses and how many windows it has."""
+    owners_W = np.repeat(range(len(sizes)), sizes)
+    shares_W = np.array(targets_W) / np.bincount(owners_W, targets_W)[owners_W]
+    return np.bincount(owners_W, losses_W * shares_W).astype(np.float64)
 
 
 class TaskModel(ABC, Generic[ExampleT]):
@@ -132,6 +141,10 @@ class ModelLoader(ABC, Generic[ExampleT]):
         if not self.data.labels:
             return None
         return np.bincount([each.stratum for each in examples], minlength=len(self.data.labels))
+
+    def split_example(self, example: ExampleT) -> Sequence[ExampleT]:
+        """Return the windows in which `TaskModel.backward` takes a long example; by default, itself."""
+        return [example]
 
     def build_synthetic_example(self, stratum: int) -> ExampleT | None:
         """Return an example from no record, as large as the task allows; None skips a site's self-test."""

@@ -74,11 +74,12 @@ class ActivationCache:
 
         Args:
             rows: The batch. Missing activations are computed and cached.
-            groups: The result of `group_examples` for the dataset. Default: the batch is one group.
+            groups: The result of `group_examples` for the dataset. A row without a group, such as a window
+                of a long record, is computed alone. Default: the batch is one group.
         """
         if groups is None:
             return self._run_upper(rows, self._lookup(rows))
-        return self._run_upper(rows, [self._lookup_row(row, groups[row]) for row in rows])
+        return self._run_upper(rows, [self._lookup_row(row, groups.get(row, [row])) for row in rows])
 
     @torch.no_grad()
     def is_exact(self) -> bool:

@@ -37,6 +37,7 @@ from tier_local.data.records import MAX_RECORD_BYTES, Message, Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import RecordEncoder
 from tier_local.kinds.language.chat_templates import get_chat_template, has_reasoning_markup, split_reasoning
+from tier_local.kinds.language.windows import plan_windows
 from tier_local.models.tokenizer import get_control_tokens
 
 if TYPE_CHECKING:
@@ -171,7 +172,7 @@ class Encoder(RecordEncoder[Example]):
             )
 
     def encode_record(self, record: Record) -> tuple[Example, int] | None:
-        """Tokenize a record, truncating or skipping one that is longer than the task's `max_tokens`."""
+        """Tokenize a record, and apply the task's `too_long`."""
         example = self.truncate(record, full := self.encode_untruncated(record))
         if example is None:
             return None
@@ -232,12 +233,17 @@ class Encoder(RecordEncoder[Example]):
         return example.length + max(map(len, self.label_token_ids), default=0)
 
     def truncate(self, record: Record, full: Example) -> Example | None:
-        """Fit the result of `encode_untruncated` into `max_tokens`; None if the record must be skipped."""
+        """Fit the result of `encode_untruncated` into `max_tokens`; None if the record must be skipped.
+
+        A record that will be `split` stays whole, so that it is sampled, weighted and clipped as one.
+        """
         limit = self.data.max_tokens
         if self.count_tokens(full) <= limit:
             return full
         if self.data.too_long == "skip":
             return None
+        if self.data.too_long == "split":
+            return full if plan_windows(full.loss_mask, limit) else None
         if not isinstance(self.data, ChoicesData):
             cut = Example(full.input_ids[:limit], full.loss_mask[:limit], full.stratum)
             return cut if cut.loss_mask.any() else None
@@ -250,6 +256,23 @@ class Encoder(RecordEncoder[Example]):
         # Characters do not map to tokens one to one, so bisect for the longest prefix that fits.
         characters = bisect_right(range(len(text)), limit, key=lambda n: self.count_tokens(shorten(n))) - 1
         return shorten(characters) if characters > 0 else None
+
+    def split(self, example: Example) -> list[Example]:
+        """Return an example's windows, which share its targets among them; itself if it needs none."""
+        if not self.needs_windows(example):
+            return [example]
+        return [
+            Example(
+                example.input_ids[window.positions],
+                example.loss_mask[window.positions] & (window.positions >= window.start),
+                example.stratum,
+            )
+            for window in plan_windows(example.loss_mask, self.data.max_tokens)
+        ]
+
+    def needs_windows(self, example: Example) -> bool:
+        """Return whether an example must be `split` before the model sees it."""
+        return self.data.too_long == "split" and example.length > self.data.max_tokens
 
     def _encode_chat(self, record: Record) -> Example:
         """Tokenize a chat, training on every assistant turn."""

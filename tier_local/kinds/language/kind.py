@@ -83,7 +83,8 @@ class CausalLm(TaskKind[Example]):
         """Count a record's tokens."""
         full = self.encoder.encode_untruncated(record)
         is_skipped = self.encoder.truncate(record, full) is None
-        return Inspection(tokens=self.encoder.count_tokens(full), is_skipped=is_skipped)
+        is_split = not is_skipped and self.encoder.needs_windows(full)
+        return Inspection(tokens=self.encoder.count_tokens(full), is_skipped=is_skipped, is_split=is_split)
 
     def preview(self, layout: ConversationLayout, line: bytes, *, is_synthetic: bool) -> str:
         """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
@@ -91,7 +92,11 @@ class CausalLm(TaskKind[Example]):
             conversation = build_synthetic_conversation(line, self.data, "options" in layout.columns)
             line = conversation.to_json_line(self.data)
         full = self.encoder.encode_untruncated(record := RecordReader(self.data).record(line))
-        example = self.encoder.truncate(record, full) or full
+        example = self.encoder.truncate(record, full)
+        windows = [full] if example is None else self.encoder.split(example)
+        return "\n\n--- next window ---\n\n".join(map(self._mark_targets, windows))
+
+    def _mark_targets(self, example: Example) -> str:
         row = NextTokenObjective(self.encoder.label_token_ids).training_row(example)
         parts = []
         for is_target, span in groupby(range(row.length), key=lambda index: row.loss_mask[index]):
@@ -127,6 +132,10 @@ class CausalLm(TaskKind[Example]):
         """Apply the chat template, tokenize, and build the loss mask."""
         return self.encoder.encode_record(record)
 
+    def split_example(self, example: Example) -> Sequence[Example]:
+        """Return windows of at most `max_tokens`."""
+        return self.encoder.split(example)
+
     def build_synthetic_example(self, stratum: int) -> Example:
         """Return an example of `max_tokens` tokens."""
         return self.encoder.build_synthetic_example(stratum)
@@ -158,7 +167,9 @@ class CausalLm(TaskKind[Example]):
             return super().initialize_from_texts(draft, adapter, public_texts)
         examples = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
         return public_init.initialize_from_texts(
-            self.load_model(draft, torch.device("cpu"), None), adapter, examples
+            self.load_model(draft, torch.device("cpu"), None),
+            adapter,
+            [window for each in examples for window in self.split_example(each)],
         )
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:

@@ -1,6 +1,6 @@
 """Losses and gradients of a causal language model, with packing, cached activations and chunked logits.
 
-Shapes: B batch size, T sequence length, H hidden size, N target positions, S labels.
+Shapes: B batch size, T sequence length, H hidden size, N target positions, S labels, W windows.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
-from itertools import product
+from itertools import chain, filterfalse, product
 from pathlib import Path
 
 import numpy as np
@@ -30,7 +30,7 @@ from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.training.adapters import AttachedAdapter, attach
 from tier_local.training.label_offsets import adjust_logits
-from tier_local.training.task_model import ProgressCallback, TaskModel
+from tier_local.training.task_model import ProgressCallback, TaskModel, average_windows
 
 _EVAL_BATCH_TOKENS = 2048
 """Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
@@ -91,7 +91,8 @@ class CausalLmModel(TaskModel[Example]):
             return separate
         indices = range(len(examples)) if is_cached else needed
         rows = {index: self._objective.training_row(examples[index]) for index in indices}
-        self._training_groups = group_examples(list(rows.values())) if is_cached else None
+        whole = filterfalse(self._encoder.needs_windows, rows.values())
+        self._training_groups = group_examples(list(whole)) if is_cached else None
         return [rows[index] for index in needed]
 
     def count_targets(self, batch: Sequence[Example]) -> int:
@@ -129,9 +130,21 @@ class CausalLmModel(TaskModel[Example]):
         *,
         separately: bool,
     ) -> dict[str, NDArray[np.float64]]:
-        """Return each adapter's loss for every example."""
-        totals = self._run(adapters, examples, progress, separately=separately)
-        return {name: accumulator.per_example(examples) for name, accumulator in totals.items()}
+        """Return each adapter's loss for every example, over all of its windows."""
+        parts, count = list(map(self._encoder.split, examples)), len(examples)
+        windows = list(chain(*parts))
+        totals = self._run(
+            adapters,
+            windows,
+            lambda done, total: progress(done * count // total, count),
+            separately=separately,
+        )
+        # A classifier's example has no loss mask.
+        targets_W, sizes = [max(1, each.loss_mask[1:].sum()) for each in windows], list(map(len, parts))
+        return {
+            name: average_windows(each.per_example(windows), targets_W, sizes)
+            for name, each in totals.items()
+        }
 
     def classify(
         self, adapter: Tensors | None, examples: Sequence[Example], progress: ProgressCallback

@@ -54,7 +54,7 @@ _TOKENS_STEP = 64
 _TOKENS_HEADROOM = 1.25
 """Leaves room for the longest records of a small sample, whose own lengths a draft must not show."""
 _MAX_COMPLETION_TOKENS = 1024
-"""Completion tokens that a draft leaves room for. Memory grows with length; the rest is truncated."""
+"""Completion tokens that a draft leaves room for. Memory grows with length; the rest gets more windows."""
 _MIN_COVERAGE = 0.9
 _FROZEN_A_RATE = 0.008
 _TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
@@ -174,9 +174,9 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
     max_tokens = min(rounded, get_context_length(model) or _UNLIMITED_TOKENS)
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
     if (fitting := np.mean(tokens <= max_tokens)) < _MIN_COVERAGE:
-        section["too_long"] = "cut"
+        section["too_long"], effect = ("cut", "truncated") if data.labels else ("split", "split into windows")
         request.warn(
-            f"only {fitting:.0%} of the patients' records fit into {max_tokens} tokens; others are truncated"
+            f"only {fitting:.0%} of the patients' records fit into {max_tokens} tokens; others are {effect}"
         )
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt

@@ -92,14 +92,14 @@ def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
     ]
     spec = make_draft(tmp_path, rows)
     assert isinstance(spec.data, ChatData)
-    assert (spec.data.strata, spec.data.template, spec.data.too_long) == (("heart", "skin"), "model", "cut")
+    assert (spec.data.strata, spec.data.template, spec.data.too_long) == (("heart", "skin"), "model", "split")
     assert spec.data.max_tokens == 512  # the model's full context length
 
 
 def test_long_prompts_leave_room_for_completions(tmp_path: Path) -> None:
     rows = [{"question": "A long letter. " * 200, "answer": f"{number} " * 1500} for number in range(10)]
     data = make_draft(tmp_path, rows, positions=8192).data
-    assert (data.kind, data.too_long) == ("chat", "cut")
+    assert (data.kind, data.too_long) == ("chat", "split")
     assert 3000 + 1024 <= data.max_tokens <= 1.25 * (3000 + 1024) + 128
 
 
