@@ -84,6 +84,7 @@ nav:
           - how-to/privacy.md
           - how-to/feasibility.md
           - how-to/simulate.md
+          - how-to/continue.md
           - how-to/workflows.md
           - how-to/validators.md
       - Bring your own code:

@@ -53,8 +53,8 @@ from tier_local.models.model_cache import find as find_base_model
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
+from tier_local.saved_adapter import SavedAdapter
 from tier_local.tasks.check import load_records
-from tier_local.tasks.outside_adapters import find_adapter_file, load_outside_adapter
 from tier_local.training.label_offsets import with_offsets
 from tier_local.training.task_model import TaskModel
 
@@ -275,7 +275,7 @@ class Run:
             metrics: More metrics by name. Each is a function of two NumPy arrays with one row per record,
                 `(outputs, targets)`: logits and label indices, predictions and true values, or a chat
                 model's completions and the references.
-            compare: More adapters with the task's settings, by name: PEFT folders, runs or files.
+            compare: More adapters for the same base model, by name: PEFT folders, runs or their files.
             medical_set: Read the file `data` as the exam `pubmedqa`, `medmcqa`, `medqa` or `careqa`.
             limit: Evaluate only this many records, spread over the data.
             num_generated: The number of records for which a chat model generates a completion.
@@ -286,13 +286,12 @@ class Run:
             raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
         if num_samples and not self.spec.data.tags.generates_text:
             raise InvalidInputError(f"a {self.spec.data.kind} model has no completions to show as samples")
-        others = {name: find_adapter_file(Path(path)) for name, path in (compare or {}).items()}
+        others = {name: SavedAdapter.read(Path(path), self.spec) for name, path in (compare or {}).items()}
         if taken := others.keys() & {BASE, FEDERATED, *self.adapters}:
             raise InvalidInputError(f"the run already has a model {min(taken)!r}; choose another name")
         files = self.adapters | {self.default_adapter: self._adapter_file(self.default_adapter)}
         adapters = {name: load_adapter_tensors(self.spec, file, name) for name, file in files.items()}
-        adapters |= {name: load_outside_adapter(self.spec, file) for name, file in others.items()}
-        files |= others
+        files |= {name: each.file for name, each in others.items()}
         rejected: list[str] = []
         if medical_set is None:
             kind = self._kind
@@ -313,7 +312,10 @@ class Run:
                 on_progress=on_progress,
             )
             evaluation = evaluator.evaluate(
-                adapters, self.default_adapter, num_generated=num_generated, num_samples=num_samples
+                {**adapters, **others},
+                self.default_adapter,
+                num_generated=num_generated,
+                num_samples=num_samples,
             )
         return evaluation.model_copy(
             update={

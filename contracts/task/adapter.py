@@ -1,10 +1,14 @@
 """Fine-tuning methods: the PEFT methods that resume exactly from a file, and full fine-tuning."""
 
-from typing import Annotated, Literal
+import math
+from typing import Annotated, Literal, Self
 
-from pydantic import Field, StringConstraints
+from pydantic import Field, StringConstraints, model_validator
 
 from contracts.spec_model import SpecModel
+
+LM_HEAD = "lm_head"
+"""Among the target modules, a causal language model's output head, whatever its architecture calls it."""
 
 TargetModules = (
     Literal["all_linear"]
@@ -13,7 +17,7 @@ TargetModules = (
         Field(min_length=1, max_length=64),
     ]
 )
-"""``all_linear`` for every linear layer of a block, or module name suffixes such as ``q_proj``."""
+"""``all_linear`` for a block's linear layers, or a list of it, ``lm_head`` and suffixes like ``q_proj``."""
 
 LayerIndices = (
     Literal["all"]
@@ -41,6 +45,22 @@ class Lora(SpecModel):
     layers_to_transform: LayerIndices = "all"
     trainable_token_indices: Literal["all"] | tuple[Annotated[int, Field(ge=0, lt=1 << 24)], ...] = ()
     freeze_a: bool = False
+
+    @property
+    def scale(self) -> float:
+        """The factor of the product B · A."""
+        return self.alpha / (math.sqrt(self.rank) if self.method == "rslora" else self.rank)
+
+    @property
+    def adapts_head(self) -> bool:
+        """Whether the output head has LoRA matrices."""
+        return isinstance(self.target_modules, tuple) and LM_HEAD in self.target_modules
+
+    @model_validator(mode="after")
+    def _check_head(self) -> Self:
+        if self.adapts_head and self.trainable_token_indices:
+            raise ValueError("lm_head and trainable_token_indices both train the head; remove one")
+        return self
 
 
 class Ia3(SpecModel):

@@ -67,6 +67,7 @@ _COMMENTS = {
     "tolerance": "voters refuse a proposal if a step towards it raises the loss by more nats than this",
     "aggregation.rule": "how the accepted proposals are combined",
     "public_texts": "LoRA's A is fitted to these; never use patients' data",
+    "start_from": "training continues from this adapter, which every network will get",
     "columns": "as your files name them; this table stays on your machine",
     "data.template": '"plain" joins the messages, for a model without a usable chat template',
     "data.max_tokens": "longer sequences need more memory",
@@ -92,6 +93,8 @@ class Draft(BaseModel):
             omits gets its recommended value. Without it, only the spec's own defaults apply.
         public_texts: A file to which LoRA's A matrices are fitted.
         public_texts_digest: Its SHA-256. It keeps a draft from publishing a file that its author never had.
+        start_from: A PEFT folder or a run, whose adapter becomes the initial one.
+        start_from_digest: The SHA-256 of its weights, for the same purpose.
         columns: The author's column names by role. They are not part of the spec.
         terms: On-chain terms that differ from the defaults.
     """
@@ -103,6 +106,8 @@ class Draft(BaseModel):
     hospital_size: Annotated[int, Field(ge=1, le=10**9)] | None = None
     public_texts: str | None = None
     public_texts_digest: Digest | None = None
+    start_from: str | None = None
+    start_from_digest: Digest | None = None
     columns: dict[str, str] = {}
     terms: dict[str, int | float | str] = {}
 

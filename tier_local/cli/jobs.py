@@ -71,7 +71,10 @@ def job_command(command: Callable[Parameters, None]) -> Callable[Parameters, Non
 def cross_evaluate(
     spec: SpecOption,
     network: NetworkOption,
-    adapter: Annotated[list[str], typer.Option(metavar="NAME=FILE", help="A model to evaluate. Repeatable.")],
+    adapter: Annotated[
+        list[str],
+        typer.Option(metavar="NAME=PATH", help="A PEFT folder, a run or an adapter file. Repeatable."),
+    ],
     out: OutOption,
     timeout_s: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
@@ -108,7 +111,9 @@ class FlockScore(StrEnum):
 def flock(
     spec: SpecOption,
     network: NetworkOption,
-    initial_adapter: Annotated[Path, typer.Option(help="The adapter for calls without parameters.")],
+    initial_adapter: Annotated[
+        Path, typer.Option(help="For calls without parameters: a PEFT folder, a run or an adapter file.")
+    ],
     out: Annotated[Path, typer.Option(help="Folder for the token, the round counter and the latest result.")],
     score: Annotated[FlockScore, typer.Option(help="What `evaluate` returns as accuracy.")],
     port: Annotated[int, typer.Option(min=1, max=65535, help="The port on 127.0.0.1.")] = 5000,

@@ -60,7 +60,7 @@ def evaluate(
         list[str] | None,
         typer.Option(
             metavar="NAME=PATH",
-            help="Another adapter with the task's settings: a PEFT folder, a run or a file. Repeatable.",
+            help="Another adapter for the base model: a PEFT folder, a run or a file. Repeatable.",
         ),
     ] = None,
     column: ColumnOption = None,

@@ -70,6 +70,13 @@ def draft(
         Path | None,
         typer.Option(help="Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data."),
     ] = None,
+    start_from: Annotated[
+        Path | None,
+        typer.Option(help="A PEFT folder or a run to continue from. Every network gets its weights."),
+    ] = None,
+    flockit: Annotated[
+        Path | None, typer.Option(help="Take the model and the settings from FLockit's conf.yaml.")
+    ] = None,
     plugin: Annotated[
         Path | None, typer.Option(help="A wheel or project with --kind or --trainer. It is installed.")
     ] = None,
@@ -100,6 +107,8 @@ def draft(
         robust=robust,
         freeze_a=freeze_a,
         public_texts=public_texts,
+        start_from=start_from,
+        flockit=flockit,
         plugin=plugin,
         trainer=trainer,
         model_cache=model_cache,

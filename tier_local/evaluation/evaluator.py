@@ -3,6 +3,7 @@
 Shapes: N test examples, R the test set itself followed by its resamples.
 """
 
+import gc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,6 +20,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.evaluation.intervals import PatientBootstrap
 from tier_local.evaluation.results import BASE, LOSS, Evaluation, MetricResult, Sample, StratumCount
 from tier_local.kinds.base import AnyKind, Inference
+from tier_local.saved_adapter import SavedAdapter
 from tier_local.training.label_offsets import with_offsets
 from tier_local.training.task_model import TaskModel
 
@@ -82,13 +84,11 @@ class Evaluator:
         self._counted = np.flatnonzero(np.bincount(self._cells_N)[self._cells_N] >= min_records)
         if not len(self._counted):
             raise InvalidInputError(f"no stratum has at least min_stratum_records ({min_records}) records")
-        self._model = model or kind.load_model(
-            spec.model_copy(update={"data": kind.data}), select_device("auto"), None
-        )
+        self._model = model
 
     def evaluate(
         self,
-        adapters: Mapping[str, Tensors],
+        adapters: Mapping[str, Tensors | SavedAdapter],
         reference: str = BASE,
         *,
         num_generated: int = 0,
@@ -97,7 +97,7 @@ class Evaluator:
         """Evaluate the base model and the adapters.
 
         Args:
-            adapters: The adapters by name.
+            adapters: The adapters by name. A saved one runs with its own settings.
             reference: The model from which the others' differences are measured.
             num_generated: The number of records for which a chat model generates a completion.
             num_samples: The number of records to include with each model's completion.
@@ -136,9 +136,22 @@ class Evaluator:
             ),
         )
 
-    def _score(self, name: str, adapter: Tensors | None, num_generated: int) -> _Scores:
+    def _load(self, adapter: Tensors | SavedAdapter | None) -> tuple[TaskModel[Any], Tensors | None]:
+        """Return the model that takes an adapter, and the adapter's tensors."""
+        spec, device = self._spec.model_copy(update={"data": self._kind.data}), select_device("auto")
+        if isinstance(adapter, SavedAdapter) and not adapter.is_native_to(spec):
+            # Two large models may not fit into memory together.
+            self._model = None
+            gc.collect()
+            own = {"adapter": adapter.settings, "base_model": (adapter.task or spec).base_model}
+            model = self._kind.load_model(spec.model_copy(update=own), device, None)
+            return model, adapter.convert(adapter.settings, model.adapter.extract())
+        self._model = self._model or self._kind.load_model(spec, device, None)
+        return self._model, adapter.tensors if isinstance(adapter, SavedAdapter) else adapter
+
+    def _score(self, name: str, adapter: Tensors | SavedAdapter | None, num_generated: int) -> _Scores:
         progress = partial(self._on_progress, f"{name}: evaluating")
-        inference = self._kind.infer(self._model, adapter, self._test, num_generated, progress)
+        inference = self._kind.infer(*self._load(adapter), self._test, num_generated, progress)
         metrics = {}
         if len(inference.indices):
             metrics = self._resample(name, inference.indices, partial(self._compute_metrics, inference))

@@ -21,6 +21,7 @@ from tier_local.flock.parameters import load_parameters, save_parameters
 from tier_local.network import Network
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners import commands
+from tier_local.saved_adapter import SavedAdapter, load_for_task
 
 _log = logging.getLogger(__name__)
 
@@ -62,7 +63,7 @@ class Participant:
         self._network_file = network_file
         self._score_sign, self._timeout_s = score_sign, timeout_s
         self.manifest, self.folder, self._round_file = spec.manifest, folder, folder / "round.json"
-        self._initial = commands.load_adapter_tensors(spec, initial_adapter_file, "initial")
+        self._initial = load_for_task(SavedAdapter.read(initial_adapter_file, spec), spec)
         if spec.data.tags.stores_deltas and spec.adapter.method == "full":
             raise InvalidInputError("a fully fine-tuned language model's adapter is no state dict; use LoRA")
         if find_spec("torch") is None:

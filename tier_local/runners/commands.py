@@ -33,6 +33,7 @@ from tier_local.rules import Rule
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.production import run_deployed
 from tier_local.runners.tracking import log_round_metrics
+from tier_local.saved_adapter import SavedAdapter, load_for_task
 from tier_local.server.outcome import Outcome
 from tier_local.site.policy.network_policy import pin_approved_policies
 
@@ -162,7 +163,7 @@ def cross_evaluate(
     Args:
         network: The network's settings.
         spec: The task.
-        models: Up to 16 adapter files, by name. None may be named `parent`.
+        models: Up to 16 PEFT folders, runs or adapter files, by name. None may be named `parent`.
         out: The output folder.
         timeout_s: The job's time limit.
 
@@ -171,17 +172,21 @@ def cross_evaluate(
     """
     if not 1 <= len(models) <= MAX_CONTRIBUTIONS:
         raise InvalidInputError(f"one job evaluates 1 to {MAX_CONTRIBUTIONS} models, not {len(models)}")
-    first, *others = models
-    job, files = describe_job(
-        "evaluate",
-        spec,
-        models[first],
-        {name: models[name] for name in others},
-        destination="site_report",
-        deadline_unix_s=time.time() + timeout_s,
-    )
+    _, *others = models
     overrides = {"min_sites": 1, "reply_timeout_seconds": network.reply_timeout_seconds or timeout_s}
-    result = run_job(network.model_copy(update=overrides), job, files, out)
+    with tempfile.TemporaryDirectory() as scratch:
+        paths = [
+            _write_for_task(spec, path, Path(scratch, str(at))) for at, path in enumerate(models.values())
+        ]
+        job, files = describe_job(
+            "evaluate",
+            spec,
+            paths[0],
+            dict(zip(others, paths[1:], strict=True)),
+            destination="site_report",
+            deadline_unix_s=time.time() + timeout_s,
+        )
+        result = run_job(network.model_copy(update=overrides), job, files, out)
     keys = dict(zip(models, (PARENT, *others), strict=True))
     report = CrossSiteReport(
         task_digest=spec.digest,
@@ -301,6 +306,14 @@ def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
         InvalidInputError: The file is unreadable or does not match the manifest.
     """
     return _read_adapter(spec, path, name, None)[1]
+
+
+def _write_for_task(spec: TaskSpec, path: Path, spare_file: Path) -> Path:
+    """Return a user's adapter as a file of the task: its own, to keep its digest, or else `spare_file`."""
+    if (saved := SavedAdapter.read(path, spec)).is_native_to(spec):
+        return saved.file
+    atomic_write(spare_file, spec.manifest.encode(load_for_task(saved, spec)))
+    return spare_file
 
 
 def _read_adapter(spec: TaskSpec, path: Path, name: str, folder: Path | None) -> tuple[Buffer, Tensors]:

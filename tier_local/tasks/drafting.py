@@ -10,6 +10,7 @@ from typing import Any
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.sanitize import sanitize_line
+from contracts.task.data import ModuleData
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
@@ -25,11 +26,15 @@ from tier_local.data.tables import DataSource, PooledTable, open_tables
 from tier_local.errors import InvalidInputError, as_invalid_input
 from tier_local.files import DEFAULT_CACHE
 from tier_local.kinds.base import DraftRequest
+from tier_local.kinds.fields import TARGET_ROLES
 from tier_local.kinds.registry import DEFAULT_KIND, load_drafter
 from tier_local.models import model_cache as models
+from tier_local.models.model_size import get_context_length
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import Plugin, install_plugin, read_wheel
+from tier_local.saved_adapter import SavedAdapter
 from tier_local.tasks.check import check_data
+from tier_local.tasks.flockit import FlockitConfig
 from tier_local.tasks.task import Task
 
 DEFAULT_EPSILON = 8.0
@@ -60,6 +65,8 @@ def draft(
     robust: bool = False,
     freeze_a: bool = False,
     public_texts: str | Path | None = None,
+    start_from: str | Path | None = None,
+    flockit: str | Path | None = None,
     plugin: str | Path | None = None,
     trainer: str = BUILTIN_TRAINER,
     model_cache: str | Path = DEFAULT_CACHE,
@@ -90,6 +97,10 @@ def draft(
             learns little from a network with unusual patients.
         freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
+        start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
+            default the `model`. Every network gets its weights, and each hospital has to accept them.
+        flockit: FLockit's `conf.yaml`, which supplies the adapter's and the training settings, and by default
+            the `model`. `warn` receives each key that the task does not honour.
         plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and its
             kind runs in a sandbox. Building a folder runs its build backend outside: pass only your own.
         trainer: The name of the plugin's trainer.
@@ -109,6 +120,18 @@ def draft(
         task = collegium.draft(frame, kind="tabular-classification", label="died", one_row_per_person=True)
         ```
     """
+    if flockit and (start_from or freeze_a or kind):
+        raise InvalidInputError("--flockit chooses the adapter, so omit --start-from, --freeze-a and --kind")
+    config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
+    if config is not None:
+        model = model or config.name_model()
+    if start := SavedAdapter.read(Path(start_from)) if start_from else None:
+        model = model or start.base_model
+        if start.task is None and not model:
+            raise InvalidInputError(f"{start_from} does not name its base model; pass --model")
+        if start.task is not None and isinstance(earlier := start.task.data, ModuleData):
+            kind, options = kind or earlier.kind, {**earlier.options, **(options or {})}
+            columns = {**_name_earlier_columns(earlier, {**(columns or {}), **roles}), **(columns or {})}
     epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
@@ -141,6 +164,8 @@ def draft(
             settings, files, named, folder, freeze_a, warn, epsilon is not None, one_row_per_person
         )
         settings = merge_settings(settings, suggest(request))
+        if start is not None:
+            settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
         if epsilon is not None:
             settings = _add_privacy(settings, cache, files, epsilon, delta)
         if model and not freeze_a:
@@ -148,10 +173,14 @@ def draft(
             settings["training"]["learning_rate"] = (
                 round(PRIVATE_RATE_FACTOR * rate, 6) if epsilon else limit_learning_rate(settings, rate)
             )
+        if config is not None and folder is not None:
+            settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
         task = Task(Draft.parse(settings).shorten().settings, cache)
+    if start is not None:
+        task.read_start()
     _report(task, warn)
     return task
 
@@ -178,6 +207,39 @@ def _choose_epsilon(
     if epsilon is None and delta is not None:
         raise InvalidInputError("--delta needs --private or --epsilon")
     return epsilon
+
+
+def _name_earlier_columns(earlier: ModuleData, named: Mapping[str, object]) -> dict[str, str]:
+    """Return the columns that an earlier model reads, for the roles that the user has not named."""
+    inputs = {"inputs": ",".join(earlier.inputs)} if earlier.inputs else {}
+    return inputs | ({} if named.keys() & TARGET_ROLES else {"target": earlier.target})
+
+
+def _continue_from(
+    start: SavedAdapter, settings: Settings, warn: Callable[[str], None], *, freeze_a: bool
+) -> dict[str, Any]:
+    """Replace the suggestions that an earlier adapter's weights depend on."""
+    adapter = start.settings.model_dump(mode="json", exclude_defaults=True, exclude={"freeze_a"})
+    changes: dict[str, Any] = {
+        "start_from": str(start.file.absolute()),
+        "adapter": {"freeze_a": freeze_a or None},
+    }
+    if (earlier := start.task) is None:
+        warn("warning: a PEFT folder does not prove its base model, or the order of its labels; check them")
+    else:
+        changes["base_model"] = {"precision": earlier.base_model.precision}
+        changes["data"] = earlier.data.model_dump(mode="json", include={*earlier.data.layout_keys})
+        if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
+            settings = merge_settings(settings, {"data": {"stratum_weights": None}})
+            changes["data"] |= earlier.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+        if earlier.data.tags.generates_text and adapter["method"] == "full":
+            # LoRA's rate would ruin the weights.
+            changes["training"] = {"learning_rate": earlier.training.learning_rate}
+    warn(
+        f"every network will get the weights in {start.file}, and no ε of this task covers the records "
+        "behind them. Each hospital has to approve the task with `--accept-weights initial-adapter`."
+    )
+    return merge_settings({**settings, "adapter": adapter}, changes)
 
 
 def _report(task: Task, warn: Callable[[str], None]) -> None:

@@ -31,12 +31,14 @@ from tier_local.kinds.base import AnyKind
 from tier_local.models import model_cache as models
 from tier_local.plugins.store import Plugin, find_kind_plugin, find_plugin
 from tier_local.privacy.accounting import calibrate, find_epsilon_violation
+from tier_local.saved_adapter import SavedAdapter, find_adapter_file
 from tier_local.tasks.check import CheckResult, check_data
 
 _COPIED_KEYS = ("hospital_size", "tolerance", "min_improvement", "adapter.trainable_token_indices")
 """The keys outside `data` that a kind derives from the data."""
 _PLUGIN_KEYS = ("training.learning_rate", "training.epochs", "training.batch_size")
 """A plugin's kind chooses these after it has seen the data."""
+_FILE_KEYS = ("public_texts", "start_from")
 
 
 class Task:
@@ -62,6 +64,8 @@ class Task:
             self._draft = Draft.parse(settings)
             # Calibrating the noise takes seconds, so only `spec` does it.
             self._spec_without_noise = self._draft.to_spec()
+        if len(self._published_files) > 1:
+            raise InvalidInputError("start_from and public_texts both set the initial adapter; remove one")
 
     def __repr__(self) -> str:
         return self._draft.to_toml()
@@ -78,29 +82,29 @@ class Task:
             raise InvalidInputError(f"{path}: {problem}: {error}") from error
         except InvalidInputError as error:
             raise InvalidInputError(f"{path}: {error}") from error
-        if not (texts := task._draft.public_texts):
-            return task
-        if (digest := task._draft.public_texts_digest) is None:
-            raise InvalidInputError(
-                f"{path}: the initial adapter would publish {texts!r}. If that file is public, "
-                'add its SHA-256 as public_texts_digest = "0x…"'
-            )
-        return task.update(public_texts=str(path.absolute().parent / texts), public_texts_digest=digest)
+        for key, (name, digest) in task._published_files.items():
+            if digest is None:
+                raise InvalidInputError(
+                    f"{path}: the initial adapter would publish {name!r}. If that file is public, "
+                    f'add its SHA-256 as {key}_digest = "0x…"'
+                )
+            task = task.update(**{key: str(path.absolute().parent / name), f"{key}_digest": digest})
+        return task
 
     def save(self, path: str | Path) -> None:
         """Write the draft as commented TOML, replacing any file at `path`."""
         if (path := Path(path)).suffix != ".toml":
             raise InvalidInputError(f"{path}: the name of a draft must end in .toml")
         draft = self._draft
-        if draft.public_texts and draft.public_texts_digest is None:
-            draft = draft.update({"public_texts_digest": _hash_texts(path.parent / draft.public_texts)})
+        for key, (name, digest) in self._published_files.items():
+            draft = draft.update({f"{key}_digest": digest or _hash_file(key, path.parent / name)})
         make_output_folder(path.parent)
         atomic_write(path, draft.to_toml().encode())
 
     def update(self, **changes: Any) -> Self:
         """Return a copy with some settings changed. Tables are merged, and None removes a key."""
-        if "public_texts" in changes:
-            changes.setdefault("public_texts_digest", None)
+        for key in changes.keys() & _FILE_KEYS:
+            changes.setdefault(f"{key}_digest", None)
         with as_invalid_input(ProtocolError):
             return type(self)(self._draft.update(changes).settings, self.model_cache)
 
@@ -117,8 +121,8 @@ class Task:
 
     @property
     def has_outside_start(self) -> bool:
-        """Whether the initial adapter is fitted to public texts, so that hospitals cannot recompute it."""
-        return bool(self._draft.public_texts)
+        """Whether the initial adapter comes from texts or another adapter, so no site can recompute it."""
+        return bool(self._published_files)
 
     @property
     def columns(self) -> dict[str, str]:
@@ -181,22 +185,32 @@ class Task:
             raise InvalidInputError(f"the data has no site column {columns['site']!r}")
         return checked
 
+    def read_start(self) -> SavedAdapter | None:
+        """Return the adapter that `start_from` names, if any, unless it is for another model."""
+        if not self._draft.start_from:
+            return None
+        start = SavedAdapter.read(Path(self._draft.start_from))
+        start.require_same_model(self._spec_without_noise.model_copy(update={"base_model": self._base_model}))
+        return start
+
     def build(self, folder: str | Path) -> BuiltTask:
         """Create the initial adapter on the CPU, and write it into a folder with the spec and the terms."""
         folder, draft = Path(folder), self.spec
         terms = self.terms.model_dump_json(indent=2, exclude={"spec_digest", "initial_adapter_digest"})
         if draft.privacy is not None and (problem := find_epsilon_violation(draft.privacy)):
             raise InvalidInputError(problem)
-        texts = self._draft.public_texts
-        if texts and self._draft.public_texts_digest not in (None, _hash_texts(Path(texts))):
-            raise InvalidInputError(f"public_texts_digest: {texts!r} is not the file that the author had")
+        for key, (name, digest) in self._published_files.items():
+            if digest not in (None, _hash_file(key, Path(name))):
+                raise InvalidInputError(f"{key}_digest: {name!r} is not the file that the author had")
         find_plugin(draft, self.model_cache)
         kind = self.load_kind()
         make_output_folder(folder)
         tensors = kind.create_initial_adapter(draft)
         with as_invalid_input(ProtocolError, UnsafePathError):
-            if texts:
+            if texts := self._draft.public_texts:
                 tensors = kind.initialize_from_texts(draft, tensors, Path(texts))
+            if start := self.read_start():
+                tensors = start.convert(draft.adapter, tensors)
             manifest = Manifest.from_tensors(tensors)
             adapter = mmap_chunks(manifest.iter_chunks(tensors), folder)
             spec = self._complete_spec(manifest, sha256_digest(adapter))
@@ -217,6 +231,14 @@ class Task:
         """
         with tempfile.TemporaryDirectory() as scratch:
             return self.build(out or scratch).submit(hub)
+
+    @property
+    def _published_files(self) -> dict[str, tuple[str, str | None]]:
+        """The path and any digest of each file that goes into the initial adapter, by key."""
+        settings = self.settings
+        return {
+            key: (settings[key], settings.get(f"{key}_digest")) for key in _FILE_KEYS if settings.get(key)
+        }
 
     @cached_property
     def _base_model(self) -> BaseModelSpec:
@@ -243,10 +265,11 @@ class Task:
         return TaskSpec.parse(json.dumps(spec, separators=(",", ":")).encode())
 
 
-def _hash_texts(file: Path) -> str:
+def _hash_file(key: str, path: Path) -> str:
+    file = find_adapter_file(path) if key == "start_from" else path
     with as_invalid_input(UnsafePathError):
         require_root_only(file)
     with suppress(OSError):
         if file.is_file():
             return file_digest(file)
-    raise InvalidInputError(f"public_texts: {str(file)!r} is not a readable file")
+    raise InvalidInputError(f"{key}: {str(file)!r} is not a readable file")

@@ -24,7 +24,7 @@ from transformers import AutoTokenizer, GenerationConfig, PreTrainedTokenizerFas
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.adapter import FullFineTuning, PTuning, VirtualTokens
+from contracts.task.adapter import FullFineTuning, Lora, PTuning, VirtualTokens
 from contracts.task.data import ChoicesData, LanguageData, TextData
 from contracts.task.peft_config import (
     PEFT_CONFIG_FILE,
@@ -130,7 +130,10 @@ def _write_merged(spec: TaskSpec, tensors: Tensors, model_folder: Path, folder: 
         raise InvalidInputError(
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )
-    attached = attach(load_model_for_merging(model_folder, spec.base_model.precision), spec.adapter)
+    base = load_model_for_merging(model_folder, spec.base_model.precision)
+    if isinstance(spec.adapter, Lora) and spec.adapter.adapts_head:
+        _untie_head(base)
+    attached = attach(base, spec.adapter)
     attached.load(tensors)
     module: Any = attached.module
     model = module if isinstance(spec.adapter, FullFineTuning) else module.merge_and_unload()
@@ -141,6 +144,13 @@ def _write_merged(spec: TaskSpec, tensors: Tensors, model_folder: Path, folder: 
     for name in set(SMALL_FILES) - {PROCESSOR_TEMPLATE_FILE}:
         if (model_folder / name).is_file() and not (folder / name).exists():
             shutil.copyfile(model_folder / name, folder / name)
+
+
+def _untie_head(model: Any) -> None:
+    """Give the head its own weights, so that merging into it leaves the embeddings as in training."""
+    head = model.get_output_embeddings()
+    head.weight = torch.nn.Parameter(head.weight.clone(), requires_grad=False)
+    model.config.tie_word_embeddings = model.config.get_text_config().tie_word_embeddings = False
 
 
 def _build_generation_config(

@@ -165,6 +165,8 @@ class CausalLm(TaskKind[Example]):
         """Run the public texts through the base model on the CPU, and fit LoRA's A matrices to them."""
         if not isinstance(draft.adapter, Lora):
             return super().initialize_from_texts(draft, adapter, public_texts)
+        if draft.adapter.adapts_head:
+            raise InvalidInputError("public texts cannot initialize LoRA on lm_head; remove one or the other")
         examples = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
         return public_init.initialize_from_texts(
             self.load_model(draft, torch.device("cpu"), None),

@@ -119,7 +119,9 @@ class CausalLmModel(TaskModel[Example]):
             losses_N = cross_entropy(scores, targets_N, reduction="none")
             (losses_N * weights_N[chunk]).sum().backward()  # type: ignore[no-untyped-call]
             token_losses.append(losses_N.detach().double().cpu().numpy())
-        hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
+        # It does not if only the head has an adapter.
+        if hidden_NH.requires_grad:
+            hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
         return np.bincount(positions.rows, np.concatenate(token_losses)) / np.bincount(positions.rows)
 
     def evaluate(
@@ -219,6 +221,8 @@ class CausalLmModel(TaskModel[Example]):
             isinstance(adapter, Lora)
             and adapter.method != "dora"
             and not adapter.trainable_token_indices
+            # The head gets chunks of target positions, not one row per example.
+            and not adapter.adapts_head
             and model.config.model_type in _ROW_WISE_MODEL_TYPES
             # In lower precisions, rounding depends too much on the rest of the batch.
             and self.dtype == torch.float32

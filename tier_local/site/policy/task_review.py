@@ -249,16 +249,17 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
                 f"The rank is {adapter.rank}; 8 to 32 is usual. So wide an update can hold each token of "
                 "a batch separately.",
             )
-        scale = adapter.alpha / (math.sqrt(adapter.rank) if adapter.method == "rslora" else adapter.rank)
-        if not LORA_SCALE_RANGE[0] <= scale <= LORA_SCALE_RANGE[1]:
+        if not LORA_SCALE_RANGE[0] <= adapter.scale <= LORA_SCALE_RANGE[1]:
             yield Risk(
                 "extreme_alpha",
-                f"Alpha scales the adapter by {scale:g}; 1 to 4 is usual. That acts like an extreme "
+                f"Alpha scales the adapter by {adapter.scale:g}; 1 to 4 is usual. That acts like an extreme "
                 "learning rate or extreme clipping.",
             )
         names = [tensor.name for tensor in spec.manifest.tensors]
-        if adapter.trainable_token_indices or any(
-            part in name for name in names for part in ("embed", "lm_head")
+        if (
+            adapter.trainable_token_indices
+            or adapter.adapts_head
+            or any(part in name for name in names for part in ("embed", "lm_head"))
         ):
             yield Risk(
                 "vocabulary_layers",

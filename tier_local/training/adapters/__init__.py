@@ -89,4 +89,6 @@ def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> N
     hidden_BTH = LanguageModel(model, attached.module).hidden_states(input_ids_BT)
     # The lowest parameter's gradient passes through all blocks; all gradients would double the memory.
     lowest = attached.list_trainable()[0]
-    torch.autograd.grad(hidden_BTH.sum(), lowest, allow_unused=True)
+    # With an adapter on the head alone, no gradient passes through any.
+    if hidden_BTH.requires_grad:
+        torch.autograd.grad(hidden_BTH.sum(), lowest, allow_unused=True)

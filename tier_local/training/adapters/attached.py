@@ -114,6 +114,8 @@ class PeftAdapter(AttachedAdapter):
             warnings.filterwarnings("ignore", message=".*is_gradient_checkpointing", category=FutureWarning)
             # PEFT detects transposed weights (Conv1D) itself, and warns that it did.
             warnings.filterwarnings("ignore", message="fan_in_fan_out is set to")
+            # LoRA on a tied head is meant to leave the embeddings alone, and an export unties them.
+            warnings.filterwarnings("ignore", message="Model has `tie_word_embeddings=True`")
             try:
                 self._wrapped: Any = get_peft_model(model, peft_config)
             except ValueError as error:

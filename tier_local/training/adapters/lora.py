@@ -9,7 +9,7 @@ from peft.tuners.tuners_utils import _check_lora_target_modules_mamba
 from peft.utils.transformers_weight_conversion import convert_peft_config_for_transformers
 from transformers import PreTrainedModel
 
-from contracts.task.adapter import Lora
+from contracts.task.adapter import LM_HEAD, Lora
 from tier_local.errors import InvalidInputError
 from tier_local.models.blocks import find_linear_layers, resolve_block_indices, select_modules
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
@@ -38,9 +38,7 @@ def attach(
         r=spec.rank,
         lora_alpha=spec.alpha,
         lora_dropout=0.0,
-        target_modules=_select_target_modules(
-            _drop_unsupported(model, find_linear_layers(model, selected)), spec
-        ),
+        target_modules=_select_target_modules(model, selected, spec),
         use_rslora=spec.method == "rslora",
         use_dora=spec.method == "dora",
     )
@@ -92,13 +90,18 @@ def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
     return list(filter(is_supported, linear))
 
 
-def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
+def _select_target_modules(model: PreTrainedModel, blocks: Sequence[int], spec: Lora) -> list[str]:
+    linear = _drop_unsupported(model, find_linear_layers(model, blocks))
     if spec.target_modules == "all_linear":
         return linear
+    output = model.get_output_embeddings() if spec.adapts_head else None
+    head = [name for name, module in model.named_modules() if module is output]
     for wanted in spec.target_modules:
-        if not select_modules(linear, [wanted]):
+        if not (wanted == "all_linear" or (wanted == LM_HEAD and head) or select_modules(linear, [wanted])):
             available = sorted({name.rsplit(".", 1)[-1] for name in linear})
             raise InvalidInputError(
                 f"the selected blocks have no linear layer {wanted!r}; available: {', '.join(available)}"
             )
-    return select_modules(linear, spec.target_modules)
+    return head + (
+        linear if "all_linear" in spec.target_modules else select_modules(linear, spec.target_modules)
+    )

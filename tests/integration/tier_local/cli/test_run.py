@@ -160,7 +160,7 @@ def test_classification_is_compared_with_the_majority_baseline(
     )
 
 
-def test_a_peft_folder_or_a_run_is_compared_unless_its_settings_differ(
+def test_a_peft_folder_or_a_run_is_compared_with_its_own_settings(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
     run = Run.load(trained_task.run, trained_task.cache)
@@ -173,8 +173,7 @@ def test_a_peft_folder_or_a_run_is_compared_unless_its_settings_differ(
     assert losses[0] == losses[1] == losses[2] != losses[3]
     config = json.loads((mine / "adapter_config.json").read_text())
     (mine / "adapter_config.json").write_text(json.dumps(config | {"lora_alpha": 3}))
-    with pytest.raises(InvalidInputError, match="lora_alpha"):
-        evaluate(compare={"peft": mine})
+    assert evaluate(compare={"peft": mine}).models["peft"]["loss_nats"].value not in losses
     with pytest.raises(InvalidInputError, match="adapter_model"):
         evaluate(compare={"empty": tmp_path})
 

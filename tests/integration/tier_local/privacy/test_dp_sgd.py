@@ -121,6 +121,11 @@ def test_sensitivity_of_language_models(
     assert_sensitivity(load_learner(chat, method, precision, training=training), make_examples())
 
 
+def test_sensitivity_with_lora_on_the_head(chat: ChatTask, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(METHODS, "head", LORA | {"target_modules": ["all_linear", "lm_head"]})
+    assert_sensitivity(load_learner(chat, "head"), make_examples())
+
+
 @pytest.mark.parametrize("labels", [["a", "b"], ["yes", "no"]])
 def test_sensitivity_of_choices(chat: ChatTask, labels: list[str]) -> None:
     data = {"kind": "choices", "template": "plain", "labels": labels, "max_tokens": 32}
