@@ -85,6 +85,7 @@ nav:
           - how-to/feasibility.md
           - how-to/simulate.md
           - how-to/continue.md
+          - how-to/serve.md
           - how-to/workflows.md
           - how-to/validators.md
       - Bring your own code:

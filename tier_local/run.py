@@ -53,9 +53,9 @@ from tier_local.models.model_cache import find as find_base_model
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
-from tier_local.saved_adapter import SavedAdapter
 from tier_local.tasks.check import load_records
 from tier_local.training.label_offsets import with_offsets
+from tier_local.training.saved_adapter import SavedAdapter
 from tier_local.training.task_model import TaskModel
 
 if TYPE_CHECKING:

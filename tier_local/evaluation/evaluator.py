@@ -20,8 +20,8 @@ from tier_local.errors import InvalidInputError
 from tier_local.evaluation.intervals import PatientBootstrap
 from tier_local.evaluation.results import BASE, LOSS, Evaluation, MetricResult, Sample, StratumCount
 from tier_local.kinds.base import AnyKind, Inference
-from tier_local.saved_adapter import SavedAdapter
 from tier_local.training.label_offsets import with_offsets
+from tier_local.training.saved_adapter import SavedAdapter
 from tier_local.training.task_model import TaskModel
 
 Metric = Callable[[NDArray[Any], NDArray[Any]], float]

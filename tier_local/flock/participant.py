@@ -21,7 +21,7 @@ from tier_local.flock.parameters import load_parameters, save_parameters
 from tier_local.network import Network
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners import commands
-from tier_local.saved_adapter import SavedAdapter, load_for_task
+from tier_local.training.saved_adapter import SavedAdapter, load_for_task
 
 _log = logging.getLogger(__name__)
 

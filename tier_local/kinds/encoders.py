@@ -23,6 +23,7 @@ from tier_local.data.disclosure import list_shared
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.export_check import ExportMismatchError
 from tier_local.kinds.features import TOKEN_BINS
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
@@ -36,7 +37,7 @@ from tier_local.kinds.module import (
     Fields,
     ModuleKind,
 )
-from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, save_encoder
+from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, load_exported_encoder, save_encoder
 from tier_local.models.auto_class import load_config
 from tier_local.models.model_size import get_context_length
 from tier_local.training.adapters import AttachedAdapter
@@ -44,6 +45,7 @@ from tier_local.training.adapters import AttachedAdapter
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
 outputs = model(**tokenizer("Your text", truncation=True, return_tensors="pt")).logits"""
+_PROBE = "Is 38.5 °C a Fever? "
 _DEFAULT_TOKENS = 510
 _RESERVED_POSITIONS = 2
 """RoBERTa and ESM number their positions from 2."""
@@ -151,6 +153,15 @@ class _FineTuned(_TextEncoder[_OptionsT]):
         """Export for PEFT or Transformers."""
         self._tokenizer.save_pretrained(folder)
         return save_encoder(model, self._auto_class, _CALL, options, folder)
+
+    def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
+        """Compare the exported tokenizer with the trainer's, and load the model."""
+        tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+        text = " ".join([_PROBE, *self._tokenizer.get_added_vocab(), _PROBE * self.options.max_tokens])
+        if tokenizer(text, truncation=True).input_ids != self._tokenizer(text, truncation=True).input_ids:
+            raise ExportMismatchError(folder, "its token ids")
+        labels = self.options.tags if isinstance(self.options, TagOptions) else self.data.labels or ()
+        return load_exported_encoder(folder, self._auto_class, self.model_folder, labels)
 
 
 class _SequenceClassifier(_TextEncoder[_OptionsT], Classifier[_OptionsT]):
@@ -323,6 +334,12 @@ class EmbeddingClassification(_SequenceClassifier[EmbeddingOptions]):
         )
         size = load_config(self.model_folder).hidden_size
         return save_onnx(model.get_submodule("head"), [size], description, folder)
+
+    def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
+        """Put the exported MLP on the base model."""
+        model = self.build_model()
+        model.head = super().load_export(options, folder)
+        return model
 
 
 def _get_token_limit(folder: Path) -> int:

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Literal
 
 import numpy as np
 import torch
+import transformers
 from numpy.typing import NDArray
 from PIL import Image, ImageOps
 from pydantic import Field
@@ -31,10 +32,11 @@ from tier_local.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.export_check import ExportMismatchError
 from tier_local.kinds.features import Bins
 from tier_local.kinds.layers import Mlp, save_onnx
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields
-from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, save_encoder
+from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, load_exported_encoder, save_encoder
 from tier_local.models.auto_class import load_config
 from tier_local.models.model_files import IMAGE_PROCESSOR_FILE
 from tier_local.training.adapters import AttachedAdapter
@@ -138,8 +140,7 @@ class ImageClassification(Classifier[ImageOptions]):
         """Return the logits, after normalizing the pixels as a base model expects."""
         if self.model_folder is None:
             return super().forward(model, inputs)
-        mean_C11, std_C11 = (torch.tensor(each).to(inputs).view(-1, 1, 1) for each in (self._mean, self._std))
-        logits: Tensor = model(pixel_values=(inputs - mean_C11) / std_C11).logits
+        logits: Tensor = model(pixel_values=self._normalize(inputs)).logits
         return logits
 
     def attach(self, model: nn.Module, adapter: Adapter) -> AttachedAdapter:
@@ -173,6 +174,22 @@ class ImageClassification(Classifier[ImageOptions]):
         }
         atomic_write(folder / IMAGE_PROCESSOR_FILE, json.dumps(processor, indent=2).encode())
         return save_encoder(model, _AUTO_CLASS, _CALL, options, folder)
+
+    def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
+        """Compare a pretrained model's processor with the trainer's preprocessing, and load the model."""
+        if self.model_folder is None:
+            return super().load_export(options, folder)
+        pixels = np.random.RandomState(0).randint(256, size=(20, 30, self.options.channels), dtype=np.uint8)
+        expected_CHW, _ = self.parse({self.data.inputs[0]: pixels.tolist(), self.data.target: self.labels[0]})
+        processor = transformers.ViTImageProcessorPil.from_pretrained(folder, local_files_only=True)
+        (found_CHW,) = processor(Image.fromarray(pixels.squeeze()), return_tensors="pt").pixel_values
+        if not found_CHW.allclose(self._normalize(torch.from_numpy(expected_CHW).float()), atol=1e-4):
+            raise ExportMismatchError(folder, "its preprocessing")
+        return load_exported_encoder(folder, _AUTO_CLASS, self.model_folder, self.labels)
+
+    def _normalize(self, pixels: Tensor) -> Tensor:
+        mean_C11, std_C11 = (torch.tensor(each).to(pixels).view(-1, 1, 1) for each in (self._mean, self._std))
+        return (pixels - mean_C11) / std_C11
 
     def _read_pixels(self, fields: Fields) -> NDArray[np.uint8]:
         (column,), size = self.data.inputs, self.options.image_size

@@ -1,6 +1,7 @@
 """Layers for the models that are trained from scratch, and their export to ONNX."""
 
 import logging
+import os
 import warnings
 from collections.abc import Sequence
 from itertools import pairwise
@@ -48,6 +49,24 @@ class Standardize(nn.Module):
         return (values - self.mean) / self.std
 
 
+class OnnxModule(nn.Module):
+    """Runs a file of `save_onnx` in ONNX Runtime."""
+
+    def __init__(self, file: Path) -> None:
+        super().__init__()
+        # By default it sends telemetry, and this may be a hospital's machine.
+        os.environ["ORT_DISABLE_TELEMETRY"] = "1"
+        import onnxruntime
+
+        options = onnxruntime.SessionOptions()
+        options.intra_op_num_threads = 1
+        self._session = onnxruntime.InferenceSession(file, options, providers=["CPUExecutionProvider"])
+
+    def forward(self, inputs: Tensor) -> Tensor:
+        """Return the outputs for a batch."""
+        return torch.from_numpy(self._session.run(None, {"inputs": inputs.numpy()})[0])
+
+
 def save_onnx(model: nn.Module, shape: Sequence[int], description: str, folder: Path) -> tuple[str, str]:
     """Export a model to ONNX, and return the result for `ModuleKind.save`.
 
@@ -78,5 +97,7 @@ import onnxruntime
 
 inputs = np.zeros({(1, *shape)}, dtype=np.float32)
 (outputs,) = onnxruntime.InferenceSession("{ONNX_FILE}").run(None, {{"inputs": inputs}})
-```"""
+```
+
+ONNX Runtime sends telemetry to its publisher unless `ORT_DISABLE_TELEMETRY=1` is set."""
     return "onnx", usage

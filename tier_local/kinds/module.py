@@ -17,7 +17,7 @@ import numpy as np
 import torch
 from numpy.typing import ArrayLike, NDArray
 from pydantic import BaseModel, FiniteFloat, ValidationError
-from safetensors.torch import save_model
+from safetensors.torch import load_model, save_model
 from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
@@ -39,9 +39,10 @@ from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, PluginError, as_invalid_input, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
+from tier_local.kinds.export_check import reloading, require_same_outputs
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import FieldLayout
-from tier_local.kinds.layers import Mlp
+from tier_local.kinds.layers import ONNX_FILE, Mlp, OnnxModule
 from tier_local.kinds.metrics import compute_classification_metrics, decode_logits
 from tier_local.kinds.model_card import write_model_card
 from tier_local.kinds.sample import Sample, parse_data
@@ -232,6 +233,26 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             f"with `safetensors.torch.load_model`. `{SPEC_FILE}` has the kind's options."
         )
 
+    def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
+        """Load the files of `save` as its instructions say, and return a module that `forward` takes.
+
+        Every export is compared with the trained model: by its outputs for `build_probes`, or without any
+        probes by its state dict.
+        """
+        if (folder / ONNX_FILE).exists():
+            return OnnxModule(folder / ONNX_FILE)
+        load_model(model := self.build_model(), folder / WEIGHTS_FILE)
+        return model
+
+    def build_probes(self) -> list[NDArray[Any]]:
+        """Return inputs of one shape that test an export: those of `synthesize`, also with 0s and 1s."""
+        if (example := self.build_synthetic_example(0)) is None:
+            return []
+        if example.inputs.dtype != np.float32:
+            return [example.inputs]
+        random = np.random.RandomState(0)
+        return [example.inputs, *random.randint(2, size=(3, *example.inputs.shape)).astype(np.float32)]
+
     @classmethod
     def check_task(cls, data: ModuleData, model_folder: Path | None) -> None:
         """Raise `InvalidInputError` if the task's base model, labels or columns do not fit the kind."""
@@ -312,13 +333,20 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         return ModuleModel(self, draft, torch.device("cpu")).adapter.extract()
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
-        """Write the files of `save`, the task spec and a model card."""
-        adapter = ModuleModel(self, spec, torch.device("cpu")).adapter
+        """Write the files of `save` and check them, then write the task spec and a model card."""
+        adapter, probes = ModuleModel(self, spec, torch.device("cpu")).adapter, self.build_probes()
+        untrained = self._observe(adapter.module, probes)
         adapter.load(tensors)
+        trained = self._observe(adapter.module, probes)
         bias = None if options.label_offsets is None else self.get_output_bias(adapter.module)
         if bias is not None:
-            bias.data = bias.data + bias.new_tensor(options.label_offsets)
+            offsets = bias.new_tensor(options.label_offsets)
+            bias.data = bias.data + offsets
+            trained = trained + offsets if probes else self._observe(adapter.module, probes)
         library, usage = self.save(adapter.module, options, folder)
+        with reloading(folder):
+            exported = self._observe(self.load_export(options, folder), probes)
+        require_same_outputs(folder, exported, trained, untrained)
         if self.model_folder is not None:
             copy_licences(self.model_folder.iterdir(), folder)
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
@@ -327,6 +355,13 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         if data.labels:
             facts["labels, in the order of the outputs"] = ", ".join(data.labels)
         write_model_card(spec, options, facts, library, usage, folder, are_offsets_merged=bias is not None)
+
+    @torch.no_grad()
+    def _observe(self, model: nn.Module, probes: Sequence[NDArray[Any]]) -> Tensor:
+        """Return a model's outputs for the probes, or without any, all of its weights."""
+        if probes:
+            return self.forward(model.eval(), collate(probes))
+        return torch.cat([each.flatten().float() for each in model.state_dict().values()])
 
     def infer(
         self,

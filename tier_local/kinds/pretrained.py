@@ -10,6 +10,7 @@ from safetensors import SafetensorError
 from torch import nn
 
 from contracts.task.adapter import Adapter, Lora
+from contracts.task.peft_config import PEFT_CONFIG_FILE
 from contracts.task.tags import get_tags
 from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.kinds.base import ExportOptions
@@ -37,18 +38,13 @@ def load_encoder(folder: Path, auto_class: str, labels: Sequence[str] = ()) -> n
         config.id2label = dict(enumerate(labels))
         config.label2id = {label: index for index, label in enumerate(labels)}
         config.problem_type = "single_label_classification"
-    # Transformers would warn about the new head.
-    verbosity = transformers.logging.get_verbosity()
-    transformers.logging.set_verbosity_error()
     model: nn.Module
     try:
-        model, info = load_checkpoint(folder, auto_class, config=config, dtype="float32")
+        model, info = _load_quietly(folder, auto_class, config=config, dtype="float32")
     except (ImportError, SafetensorError, ValueError) as error:
         raise InvalidInputError(
             f"{auto_class} cannot load this {config.model_type} model: {summarize_error(error)}"
         ) from error
-    finally:
-        transformers.logging.set_verbosity(verbosity)
     head = tuple(f"{name}." for name in _find_head(model))
     new = {*info["missing_keys"], *(each[0] for each in info["mismatched_keys"])}
     if lacking := [name for name in new if not name.startswith(head) and "contact_head" not in name]:
@@ -74,8 +70,36 @@ def save_encoder(
     config = model.peft_config["default"]
     config.base_model_name_or_path, config.revision = options.base, options.revision
     model.save_pretrained(folder, save_embedding_layers=False)
-    labels = model.config.id2label
-    return format_transformers_usage(auto_class, options, call, id2label=labels, ignore_mismatched_sizes=True)
+    arguments = _describe_base(model.config.id2label)
+    return format_transformers_usage(auto_class, options, call, **arguments, ignore_mismatched_sizes=True)
+
+
+def load_exported_encoder(
+    folder: Path, auto_class: str, base_folder: Path, labels: Sequence[str]
+) -> nn.Module:
+    """Implement `ModuleKind.load_export` for the files of `save_encoder`."""
+    model: nn.Module
+    if (folder / PEFT_CONFIG_FILE).exists():
+        base, _ = _load_quietly(base_folder, auto_class, **_describe_base(dict(enumerate(labels))))
+        model = PeftModel.from_pretrained(base, folder, torch_device="cpu")
+    else:
+        model, _ = load_checkpoint(folder, auto_class)
+    return model
+
+
+def _describe_base(id2label: dict[int, str]) -> dict[str, object]:
+    """Return the arguments with which a card, and so the export's check, loads an adapter's base model."""
+    return {"id2label": id2label, "dtype": "float32"}
+
+
+def _load_quietly(folder: Path, auto_class: str, **options: Any) -> Any:
+    """Call `load_checkpoint` without Transformers' warning about the new head."""
+    verbosity = transformers.logging.get_verbosity()
+    transformers.logging.set_verbosity_error()
+    try:
+        return load_checkpoint(folder, auto_class, **options)
+    finally:
+        transformers.logging.set_verbosity(verbosity)
 
 
 def _find_head(model: Any) -> list[str]:

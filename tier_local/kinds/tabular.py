@@ -10,7 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
+import numpy as np
 import torch
+from numpy.typing import NDArray
 from pydantic import Field
 from torch import Tensor, nn
 
@@ -120,6 +122,11 @@ class _Tabular(ModuleKind[_OptionsT]):
     def synthesize(self, label: int) -> tuple[list[float], float]:
         """Return a row of zeros."""
         return [0.0] * len(self._features), label if self.data.labels else 0.0
+
+    def build_probes(self) -> list[NDArray[np.float32]]:
+        """Add a row of typical values, and one of missing ones."""
+        typical = [each.mean if isinstance(each, Scale) else 0 for each in self._features.values()]
+        return [*super().build_probes(), *np.array([typical, [np.nan] * len(typical)], np.float32)]
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the ranges or categories of each column."""

@@ -33,9 +33,9 @@ from tier_local.rules import Rule
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.production import run_deployed
 from tier_local.runners.tracking import log_round_metrics
-from tier_local.saved_adapter import SavedAdapter, load_for_task
 from tier_local.server.outcome import Outcome
 from tier_local.site.policy.network_policy import pin_approved_policies
+from tier_local.training.saved_adapter import SavedAdapter, load_for_task
 
 Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]
 """Runs a job, given its inputs by digest and its output folder; returns the outcome and any trained adapter.

@@ -32,10 +32,10 @@ from tier_local.models import model_cache as models
 from tier_local.models.model_size import get_context_length
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import Plugin, install_plugin, read_wheel
-from tier_local.saved_adapter import SavedAdapter
 from tier_local.tasks.check import check_data
 from tier_local.tasks.flockit import FlockitConfig
 from tier_local.tasks.task import Task
+from tier_local.training.saved_adapter import SavedAdapter
 
 DEFAULT_EPSILON = 8.0
 _FEW_PRIVATE_PATIENTS = 200

@@ -31,8 +31,8 @@ from tier_local.kinds.base import AnyKind
 from tier_local.models import model_cache as models
 from tier_local.plugins.store import Plugin, find_kind_plugin, find_plugin
 from tier_local.privacy.accounting import calibrate, find_epsilon_violation
-from tier_local.saved_adapter import SavedAdapter, find_adapter_file
 from tier_local.tasks.check import CheckResult, check_data
+from tier_local.training.saved_adapter import SavedAdapter, find_adapter_file
 
 _COPIED_KEYS = ("hospital_size", "tolerance", "min_improvement", "adapter.trainable_token_indices")
 """The keys outside `data` that a kind derives from the data."""

@@ -15,7 +15,7 @@ from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.kind_data import make_table
 from tier_local.errors import InvalidInputError
-from tier_local.saved_adapter import SavedAdapter, load_for_task
+from tier_local.training.saved_adapter import SavedAdapter, load_for_task
 
 ROWS = [{"prompt": f"Case {number}?", "completion": f"Rest {number}."} for number in range(12)]
 CONFIGS: dict[str, Any] = {

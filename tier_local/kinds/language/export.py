@@ -5,18 +5,23 @@ them, the model would not stop generating in other tools. A classifier's config 
 
 Every export is loaded again and compared with the trained model, before it gets its model card.
 
-Shapes: T sequence length, V vocabulary size.
+Shapes: T sequence length, V vocabulary size, S labels.
 """
 
 import copy
 import gc
 import json
+import logging
 import re
 import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
+from numpy.typing import NDArray
 from peft import PeftModel
 from torch import Tensor
 from transformers import AutoTokenizer, GenerationConfig, PreTrainedTokenizerFast
@@ -25,7 +30,7 @@ from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Lora, PTuning, VirtualTokens
-from contracts.task.data import ChoicesData, LanguageData, TextData
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
 from contracts.task.peft_config import (
     PEFT_CONFIG_FILE,
     PEFT_WEIGHTS_FILE,
@@ -33,8 +38,14 @@ from contracts.task.peft_config import (
     encode_virtual_tokens,
 )
 from tier_local.data.records import Message
-from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.export_check import (
+    FLOAT32_TOLERANCE,
+    ROUNDED_TOLERANCE,
+    ExportMismatchError,
+    require_same_outputs,
+)
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.kinds.language.generation import build_label_bias
 from tier_local.kinds.model_card import escape_markdown, format_transformers_usage, write_model_card
@@ -46,15 +57,14 @@ from tier_local.models.language_model import (
     load_model_for_merging,
 )
 from tier_local.models.model_files import PROCESSOR_TEMPLATE_FILE, SMALL_FILES, copy_licences
-from tier_local.models.tokenizer import load_tokenizer
+from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.training.adapters import attach
 
 _CPU = torch.device("cpu")
 _PROBE = "Is 38.5 °C a fever?"
 _TEXT = "\ufdd1"
 """Stands for the user's text in the card's messages. A Unicode noncharacter."""
-_FLOAT32_TOLERANCE, _ROUNDED_TOLERANCE = 1e-3, 0.05
-"""Allowed relative error of the logits, without and with weights that were rounded to 16 bits."""
+_MAX_PROBED_TOKENS = 8
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
 
 text = "Your prompt"
@@ -65,6 +75,8 @@ inputs = tokenizer.apply_chat_template(
 config = transformers.GenerationConfig.from_pretrained(".")
 output = model.generate(**inputs, generation_config=config)
 print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))"""
+
+logger = logging.getLogger("collegium.export")
 
 
 def export_model(
@@ -81,21 +93,36 @@ def export_model(
 
     Raises:
         InvalidInputError: The task's method cannot be exported in this form.
-        JobFailedError: The written model differs from the trained one.
+        ExportMismatchError: The written model differs from the trained one.
     """
     is_merged, tokenizer = options.base is None, load_tokenizer(model_folder)
     encoder = Encoder(tokenizer, spec.data)
-    if is_merged:
-        _write_merged(spec, tensors, model_folder, folder)
-    else:
-        _write_adapter(spec, tensors, options, folder)
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder)
-    tokenizer.save_pretrained(folder)
-    published = load_model_as_stored(model_folder).generation_config
-    _build_generation_config(published, tokenizer, encoder, options).save_pretrained(folder)
-    copy_licences(model_folder.iterdir(), folder)
+    published = load_model_as_stored(model_folder)
+    generation = _build_generation_config(published.generation_config, tokenizer, encoder, options)
+    is_rounded = is_merged and spec.base_model.precision == "float32" and published.dtype != torch.float32
+    del published
     messages = _build_messages(encoder.data, _supports_system_role(tokenizer))
-    _verify(spec, tensors, model_folder, folder, encoder, messages, is_merged=is_merged)
+
+    def write(dtype: torch.dtype | None) -> None:
+        if is_merged:
+            _write_merged(spec, tensors, model_folder, dtype, folder)
+        else:
+            _write_adapter(spec, tensors, options, folder)
+        tokenizer.save_pretrained(folder)
+        generation.save_pretrained(folder)
+        _verify_tokens(folder, encoder, messages)
+        _verify_outputs(spec, tensors, model_folder, options, folder, encoder)
+
+    is_written = False
+    # Not `except`, whose traceback would keep the first model in memory.
+    with suppress(ExportMismatchError) if is_rounded else nullcontext():
+        write(None)
+        is_written = True
+    if not is_written:
+        write(torch.float32)
+        logger.warning("the export is in float32, as in training, because 16 bits would change the model")
+    copy_licences(model_folder.iterdir(), folder)
 
     facts = {
         "training precision": spec.base_model.precision,
@@ -120,8 +147,10 @@ def _write_adapter(spec: TaskSpec, tensors: Tensors, options: ExportOptions, fol
     atomic_write(folder / PEFT_WEIGHTS_FILE, weights)
 
 
-def _write_merged(spec: TaskSpec, tensors: Tensors, model_folder: Path, folder: Path) -> None:
-    """Write the base model's files, with the adapter merged into its weights in their published dtype.
+def _write_merged(
+    spec: TaskSpec, tensors: Tensors, model_folder: Path, dtype: torch.dtype | None, folder: Path
+) -> None:
+    """Write the base model's files, with the adapter merged into its weights; by default in their own dtype.
 
     A quantized base model is dequantized and stays so, because rounding to 4 bits again would erase much of
     the adapter's change.
@@ -131,6 +160,8 @@ def _write_merged(spec: TaskSpec, tensors: Tensors, model_folder: Path, folder: 
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )
     base = load_model_for_merging(model_folder, spec.base_model.precision)
+    if dtype is not None:
+        base.to(dtype)
     if isinstance(spec.adapter, Lora) and spec.adapter.adapts_head:
         _untie_head(base)
     attached = attach(base, spec.adapter)
@@ -165,7 +196,7 @@ def _build_generation_config(
             num_beams=1,
             repetition_penalty=1.0,
             no_repeat_ngram_size=0,
-            max_new_tokens=max(map(len, labels)),
+            max_new_tokens=max(map(len, encoder.label_token_ids)),
             sequence_bias=build_label_bias(labels, options.label_offsets),
         )
     else:
@@ -186,12 +217,10 @@ def _build_generation_config(
 
 
 def _end_labels(encoder: Encoder, stop_token_ids: list[int]) -> list[list[int]]:
-    """Return the labels' tokens, with a stop token where `max_new_tokens` would not end them in time."""
-    longest = max(map(len, encoder.label_token_ids), default=0)
-    return [
-        [*label] if len(label) == longest or label[-1] in stop_token_ids else [*label, *stop_token_ids[:1]]
-        for label in encoder.label_token_ids
-    ]
+    """Return the labels' tokens, each with a stop token, because a server may raise `max_new_tokens`."""
+    # The template's is a control token, which no tool shows as text.
+    stop = stop_token_ids[:1] if (token := encoder.end_of_turn_token_id) is None else [token]
+    return [[*label] if [label[-1]] == stop else [*label, *stop] for label in encoder.label_token_ids]
 
 
 def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder) -> str:
@@ -262,56 +291,95 @@ def _describe_generation(encoder: Encoder) -> str:
     return text
 
 
-def _verify(
+def _verify_tokens(folder: Path, encoder: Encoder, messages: list[dict[str, str]]) -> None:
+    """Load an export's tokenizer as its card says, and compare its prompts with the trainer's."""
+    tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    for (first, *later), expected in _encode_probes(tokenizer, encoder):
+        conversation = [
+            each | {"content": each["content"].replace(_TEXT, first.content)} for each in messages
+        ]
+        conversation += [{"role": each.role, "content": each.content} for each in later]
+        found = tokenizer.apply_chat_template(conversation, add_generation_prompt=True, return_dict=False)
+        if found != expected.tolist():
+            raise ExportMismatchError(folder, "its token ids")
+
+
+def _encode_probes(
+    tokenizer: PreTrainedTokenizerFast, encoder: Encoder
+) -> Iterator[tuple[list[Message], NDArray[np.int32]]]:
+    """Yield conversations with their prompts: a question, words that were added, and a second turn."""
+    question = Message(role="user", content=_PROBE)
+    control = set(get_control_tokens(tokenizer))
+    words = [each for each in tokenizer.get_added_vocab() if each.isalnum() and each not in control]
+    for text in filter(None, (_PROBE, " ".join(words[-_MAX_PROBED_TOKENS:]))):
+        yield (turns := [Message(role="user", content=text)]), encoder.encode_prompt(turns)
+    if isinstance(encoder.data, ChatData):
+        turns = [question, Message(role="assistant", content="Yes."), question]
+        # Some templates take only one turn.
+        with suppress(InvalidInputError):
+            yield turns, encoder.encode_prompt(turns)
+
+
+def _verify_outputs(
     spec: TaskSpec,
     tensors: Tensors,
     model_folder: Path,
+    options: ExportOptions,
     folder: Path,
     encoder: Encoder,
-    messages: list[dict[str, str]],
-    *,
-    is_merged: bool,
 ) -> None:
-    """Load an export as its card says, and compare its tokens, logits and labels with the trainer's."""
+    """Load an export's model as its card says, and compare its logits and labels with the trainer's."""
+    precision, is_merged = spec.base_model.precision, options.base is None
+    prompt = encoder.encode_prompt([Message(role="user", content=_PROBE)]).tolist()
+    rows = [prompt if encoder.label_token_ids else prompt[: encoder.data.max_tokens]]
+    if isinstance(spec.adapter, Lora) and isinstance(indices := spec.adapter.trainable_token_indices, tuple):
+        rows = [*filter(None, [list(indices[-_MAX_PROBED_TOKENS:])]), *rows]
 
-    def require(is_equal: bool, what: str) -> None:
-        if not is_equal:
-            raise JobFailedError(
-                f"the export in {folder} differs from the trained model in its {what}, so it got no model "
-                "card; delete it, and use `collegium predict` with this model"
-            )
-
-    tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
-    inputs = tokenizer.apply_chat_template(
-        [each | {"content": each["content"].replace(_TEXT, _PROBE)} for each in messages],
-        add_generation_prompt=True,
-        return_dict=True,
-        return_tensors="pt",
-    )
-    prompt = encoder.encode_prompt([Message(role="user", content=_PROBE)])
-    require(inputs["input_ids"].tolist() == [prompt.tolist()], "token ids")
-
-    precision, tokens_1T = spec.base_model.precision, inputs["input_ids"][:, : encoder.data.max_tokens]
-    trained = attach(load_model(model_folder, precision, _CPU), spec.adapter)
-    trained.load(tensors)
-    expected_TV = _compute_logits(trained.module, tokens_1T)
+    trainer = attach(load_model(model_folder, precision, _CPU), spec.adapter)
+    trainer.load(None)
+    untrained_TV = _compute_logits(trainer.module, rows)
+    trainer.load(tensors)
+    trained_TV = _compute_logits(trainer.module, rows)
     # Two large models may not fit into memory together.
-    del trained
+    del trainer
     gc.collect()
+
     model: Any = load_model_as_stored(folder) if is_merged else load_model(model_folder, precision, _CPU)
     is_exact = precision == "float32" and model.dtype == torch.float32
+    rounded_TV = None if is_exact else untrained_TV
     if not is_merged:
         model = PeftModel.from_pretrained(model, folder, torch_device="cpu")
-    error = (_compute_logits(model, tokens_1T) - expected_TV).norm() / expected_TV.norm()
-    require(bool(error <= (_FLOAT32_TOLERANCE if is_exact else _ROUNDED_TOLERANCE)), "logits")
+    elif model.dtype != getattr(torch, precision, None):
+        rounded_TV = _compute_logits(load_model_for_merging(model_folder, precision), rows)
+    require_same_outputs(
+        folder,
+        _compute_logits(model, rows),
+        trained_TV,
+        untrained_TV,
+        rounded_untrained=rounded_TV,
+        is_noisy=precision != "float32",
+    )
+    if not (labels := encoder.label_token_ids):
+        return
 
-    if encoder.label_token_ids:
-        config = GenerationConfig.from_pretrained(folder, local_files_only=True)
-        response = model.generate(**inputs, generation_config=config)[0, len(prompt) :].tolist()
-        require(response in _end_labels(encoder, config.eos_token_id or []), "labels")
+    config = GenerationConfig.from_pretrained(folder, local_files_only=True)
+    # As a server would, so that the model has to stop by itself.
+    config.max_new_tokens += 2 if config.eos_token_id else 0
+    prompt_1T, ended = torch.tensor([prompt]), _end_labels(encoder, config.eos_token_id or [])
+    output_1T = model.generate(
+        input_ids=prompt_1T, attention_mask=torch.ones_like(prompt_1T), generation_config=config
+    )
+    if (response := output_1T[0, len(prompt) :].tolist()) not in ended:
+        raise ExportMismatchError(folder, "its labels")
+    if max(map(len, labels)) == 1:
+        scores_S = trained_TV[-1, [label for (label,) in labels]].numpy()
+        scores_S = scores_S if options.label_offsets is None else scores_S + options.label_offsets
+        margin = (FLOAT32_TOLERANCE if is_exact else ROUNDED_TOLERANCE) * float(trained_TV[-1].abs().max())
+        if scores_S[ended.index(response)] < scores_S.max() - margin:
+            raise ExportMismatchError(folder, "its labels")
 
 
 @torch.inference_mode()
-def _compute_logits(model: Any, tokens_1T: Tensor) -> Tensor:
-    logits_TV: Tensor = model(input_ids=tokens_1T).logits[0].float()
-    return logits_TV
+def _compute_logits(model: Any, rows: Sequence[list[int]]) -> Tensor:
+    """Return the logits of all rows' tokens, without those of virtual tokens, `(T, V)`."""
+    return torch.cat([model(input_ids=torch.tensor([row])).logits[0, -len(row) :].float() for row in rows])

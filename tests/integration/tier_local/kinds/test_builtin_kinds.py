@@ -20,6 +20,8 @@ from tests.support.kind_data import make_images, make_sentences, make_series, ma
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.evaluation import intervals
+from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.export_check import ExportMismatchError
 from tier_local.kinds.layers import save_onnx
 from tier_local.kinds.registry import load_kind
 from tier_local.models import model_cache
@@ -140,3 +142,29 @@ def test_onnx_export_logs_no_warning(
     monkeypatch.setattr(logging.getLogger("torch.onnx"), "handlers", [caplog.handler])
     save_onnx(torch.nn.Linear(2, 1).eval(), [2], "", tmp_path)
     assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+@pytest.mark.parametrize("case", ["table", "bert", "vit"])
+def test_an_export_that_differs_gets_no_card(
+    case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name, make_rows, model_type, changes, _ = CASES[case]
+    save = kind_data.save_tiny_image_model if make_rows is make_images else kind_data.save_tiny_encoder
+    base = model_type and save(tmp_path / "base", model_type)
+    task = DraftedTask(tmp_path, name, make_rows(40), ["--model", base] if base else [], **changes)
+    kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
+    tensors = {
+        name: each + np.float32(0.05) for name, each in task.spec.manifest.decode(task.initial).items()
+    }
+    save_model = kind.save
+
+    def save_another(model: torch.nn.Module, *arguments: Any) -> tuple[str, str]:
+        for parameter in (each for each in model.parameters() if each.requires_grad):
+            parameter.data *= 0.9
+        return save_model(model, *arguments)
+
+    monkeypatch.setattr(kind, "save", save_another)
+    (out := tmp_path / "export").mkdir()
+    with pytest.raises(ExportMismatchError, match="its outputs"):
+        kind.export(task.spec, tensors, ExportOptions(base and str(base)), out)
+    assert not (out / "README.md").exists()

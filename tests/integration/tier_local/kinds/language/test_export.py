@@ -262,7 +262,9 @@ def test_exported_template_has_the_date_of_training(date: str, model: Path, tmp_
     spec = changed(trained.spec, data={"kind": "chat", "max_tokens": 8})
     export_model(spec, trained.tensors, base, ExportOptions(), tmp_path / "merged")
     prompt = load_kind(spec.data, base).encoder.encode_prompt([Message(role="user", content="Your prompt")])
-    assert run_card(tmp_path / "merged")["inputs"]["input_ids"][0].tolist() == prompt.tolist()
+    card = run_card(tmp_path / "merged")
+    assert card["inputs"]["input_ids"][0].tolist() == prompt.tolist()
+    assert card["tokenizer"].decode(prompt).startswith("Today is 2026-01-01.")
 
 
 @pytest.mark.parametrize(
@@ -282,6 +284,36 @@ def test_an_export_that_differs_from_the_trained_model_gets_no_card(
     with pytest.raises(JobFailedError):
         export_model(changed(trained.spec, data=data), trained.tensors, model, ExportOptions("x"), tmp_path)
     assert not (tmp_path / "README.md").exists()
+
+
+def train_faintly(model: Path, precision: str, size: float) -> Trained:
+    trained = Trained(WEIGHTS[0], model)
+    base_model = trained.spec.base_model.model_dump(mode="json") | {"precision": precision}
+    trained.spec = changed(trained.spec, base_model=base_model)
+    trained.tensors = {name: each * (size if "_B" in name else 1) for name, each in trained.tensors.items()}
+    return trained
+
+
+@pytest.mark.parametrize(("precision", "size"), [("float32", 5e-4), ("bfloat16", 0.01)])
+def test_a_faint_adapter_without_effect_is_noticed(
+    precision: str, size: float, model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trained, original = train_faintly(model, precision, size), export.build_peft_config
+    export_model(trained.spec, trained.tensors, model, ExportOptions("x"), tmp_path)
+    monkeypatch.setattr(export, "build_peft_config", lambda spec: original(spec) | {"lora_alpha": 0})
+    with pytest.raises(JobFailedError, match="effect"):
+        export_model(trained.spec, trained.tensors, model, ExportOptions("x"), tmp_path)
+
+
+@pytest.mark.parametrize(("size", "dtype"), [(1, torch.bfloat16), (0.002, torch.float32)])
+def test_a_merge_keeps_16_bits_unless_they_lose_the_adapter(
+    size: float, dtype: torch.dtype, model: Path, tmp_path: Path
+) -> None:
+    shutil.copytree(model, base := tmp_path / "base")
+    AutoModelForCausalLM.from_pretrained(model, dtype="bfloat16").save_pretrained(base)
+    trained = train_faintly(base, "float32", size)
+    export_model(trained.spec, trained.tensors, base, ExportOptions(), tmp_path / "merged")
+    assert AutoModelForCausalLM.from_pretrained(tmp_path / "merged").dtype == dtype
 
 
 def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: Path) -> None:

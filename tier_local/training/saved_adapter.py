@@ -113,10 +113,10 @@ class SavedAdapter:
             pairs[f"data.{key}"] = getattr(task.data, key, None), getattr(spec.data, key, None)
         if not is_builtin_kind(spec.data.kind):
             pairs["plugin"] = task.plugin, spec.plugin
-        if key := next((key for key, (own, wanted) in pairs.items() if own != wanted), None):
+        if differing := [key for key, (own, wanted) in pairs.items() if own != wanted]:
             raise InvalidInputError(
-                f"the adapter {self.file} was trained with another `{key}` than the task has; draft a task "
-                "for it with --start-from"
+                f"the adapter {self.file} was trained with another `{differing[0]}` than the task; draft a "
+                "task for it with --start-from"
             )
 
     def convert(self, adapter: Adapter, initial: Tensors) -> Tensors:
@@ -206,7 +206,7 @@ def _read_peft(file: Path) -> tuple[Adapter, Tensors, str | None]:
     # With an adapter on the head or the embeddings, PEFT also saves a copy of their frozen weights.
     tensors = {
         name: _to_float32(name, stored)
-        for name, stored in deserialize(file.read_bytes())
+        for name, stored in deserialize(file.read_bytes())  # type: ignore[no-untyped-call]
         if not name.endswith(".base_layer.weight")
     }
     match config.peft_type:
