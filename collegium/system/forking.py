@@ -258,7 +258,7 @@ def _become(command: Sequence[str], environment: dict[str, str]) -> None:
     # This moves the C library's variables out of the memory that is overwritten next.
     os.environ.clear()
     os.environ.update(environment)
-    _overwrite(_ENVIRONMENT_FIELD, "".join(f"{name}={value}\0" for name, value in environment.items()), b"\0")
+    _overwrite(_ENVIRONMENT_FIELD, "".join(f"{name}={value}\0" for name, value in environment.items()))
     _set_title(command)
     added = environment.get("PYTHONPATH", "").split(os.pathsep)
     sys.path[:] = dict.fromkeys([*filter(None, added), *sys.path])
@@ -275,17 +275,18 @@ def _reset_signal_handlers() -> None:
 
 def _set_title(command: Sequence[str]) -> None:
     # If the area does not end with a null byte, the kernel shows only its first string (setproctitle).
-    _overwrite(_ARGUMENTS_FIELD, " ".join(command)[: _TITLE_BYTES // 2] + "\0", b" ")
+    _overwrite(_ARGUMENTS_FIELD, " ".join(command)[: _TITLE_BYTES // 2] + "\0")
 
 
-def _overwrite(field: int, text: str, padding: bytes) -> None:
+def _overwrite(field: int, text: str) -> None:
     """Replace the memory that the kernel shows as this process's command line or environment."""
     # The second field is the program's name, which may contain spaces.
     fields = Path("/proc/self/stat").read_text().rpartition(") ")[2].split()
     start, end = map(int, fields[field - 3 : field - 1])
     if len(data := os.fsencode(text)) >= end - start:
         raise OSError(f"a fork has no room for {len(data)} bytes of arguments or environment")
-    ctypes.memmove(start, data.ljust(end - start, padding), end - start)
+    # With spaces: every null byte would be one more variable for the readers to parse.
+    ctypes.memmove(start, data.ljust(end - start), end - start)
 
 
 def _run_and_exit(command: Sequence[str]) -> NoReturn:

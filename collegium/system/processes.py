@@ -23,6 +23,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import json
+import math
 import os
 import shutil
 import signal
@@ -191,12 +192,15 @@ def kill_tree(identity: str, grace_seconds: float, exclude: Sequence[int]) -> No
     while _remaining(identity, exclude) and time.monotonic() < grace_end:
         terminated += _signal_marked(identity, signal.SIGTERM, (*exclude, *terminated))
         time.sleep(_POLL_SECONDS)
-    deadline = time.monotonic() + _KILL_SECONDS
+    deadlines: dict[int, float] = {}
     # Rescan: a process may fork between the scan and its death.
     while remaining := _remaining(identity, exclude):
-        if time.monotonic() > deadline:
-            raise ProcessesSurvivedError(f"processes {remaining} outlived SIGKILL")
+        # Counted from each one's first SIGKILL, because a busy machine's scan alone can take that long.
+        if survivors := [pid for pid in remaining if time.monotonic() > deadlines.get(pid, math.inf)]:
+            raise ProcessesSurvivedError(f"processes {survivors} outlived SIGKILL")
         _signal_marked(identity, signal.SIGKILL, exclude)
+        for pid in remaining:
+            deadlines.setdefault(pid, time.monotonic() + _KILL_SECONDS)
         time.sleep(_POLL_SECONDS)
 
 

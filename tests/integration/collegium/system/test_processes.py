@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -283,3 +284,18 @@ def test_zombie_is_not_reported_as_running() -> None:
     wait_until(lambda: not is_alive(process.pid), "dead, although nobody has waited for it")
     process.wait()
     assert not is_alive(process.pid)
+
+
+def test_a_tree_is_killed_although_a_scan_outlasts_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    scan, elapsed_s, durations_s = processes._marked, 0.0, iter([60.0, 60.0])
+
+    def scan_slowly(identity: str) -> list[int]:
+        nonlocal elapsed_s
+        elapsed_s += next(durations_s, 0.0)
+        return scan(identity)
+
+    with ProcessTree() as tree:
+        sleeper = tree.start(["sleep", "600"])
+        monkeypatch.setattr(processes, "_marked", scan_slowly)
+        monkeypatch.setattr(processes, "time", SimpleNamespace(monotonic=lambda: elapsed_s, sleep=time.sleep))
+    assert sleeper.wait(DEADLINE_SECONDS) == -signal.SIGKILL
