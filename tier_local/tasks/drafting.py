@@ -10,7 +10,6 @@ from typing import Any
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.sanitize import sanitize_line
-from contracts.task.data import ModuleData
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
@@ -129,9 +128,9 @@ def draft(
         model = model or start.base_model
         if start.task is None and not model:
             raise InvalidInputError(f"{start_from} does not name its base model; pass --model")
-        if start.task is not None and isinstance(earlier := start.task.data, ModuleData):
-            kind, options = kind or earlier.kind, {**earlier.options, **(options or {})}
-            columns = {**_name_earlier_columns(earlier, {**(columns or {}), **roles}), **(columns or {})}
+        if layout := _get_layout(start):
+            kind, options = kind or layout["kind"], {**layout["options"], **(options or {})}
+            columns = {**_name_earlier_columns(layout, {**(columns or {}), **roles}), **(columns or {})}
     epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
@@ -209,10 +208,17 @@ def _choose_epsilon(
     return epsilon
 
 
-def _name_earlier_columns(earlier: ModuleData, named: Mapping[str, object]) -> dict[str, str]:
+def _get_layout(start: SavedAdapter) -> dict[str, Any]:
+    """Return the keys of an earlier task's `data` that its weights depend on, such as columns and scales."""
+    if start.task is None:
+        return {}
+    return start.task.data.model_dump(mode="json", include={*start.task.data.layout_keys})
+
+
+def _name_earlier_columns(layout: Settings, named: Mapping[str, object]) -> dict[str, str]:
     """Return the columns that an earlier model reads, for the roles that the user has not named."""
-    inputs = {"inputs": ",".join(earlier.inputs)} if earlier.inputs else {}
-    return inputs | ({} if named.keys() & TARGET_ROLES else {"target": earlier.target})
+    inputs = {"inputs": ",".join(layout["inputs"])} if layout["inputs"] else {}
+    return inputs | ({} if named.keys() & TARGET_ROLES else {"target": layout["target"]})
 
 
 def _continue_from(
@@ -228,7 +234,7 @@ def _continue_from(
         warn("warning: a PEFT folder does not prove its base model, or the order of its labels; check them")
     else:
         changes["base_model"] = {"precision": earlier.base_model.precision}
-        changes["data"] = earlier.data.model_dump(mode="json", include={*earlier.data.layout_keys})
+        changes["data"] = _get_layout(start)
         if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
             settings = merge_settings(settings, {"data": {"stratum_weights": None}})
             changes["data"] |= earlier.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
