@@ -25,7 +25,7 @@ from deploy.demo import random_llama
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.site_requests import build_request
-from tests.support.task_specs import changed
+from tests.support.task_specs import changed, encode_proposal
 from tests.support.transport_double import TransportDouble
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import Candidate, LossByDigest, load_proposal_entry, score_proposals
@@ -53,9 +53,9 @@ def rows() -> list[Row]:
         folder = Path(name)
         spec, parent = _draft_task(folder)
         files = RoundFiles(folder / "round", store=None)
-        digests = [
-            files.write_proposal(spec, parent, _perturb(parent.adapter, seed), 1000) for seed in range(MANY)
-        ]
+        # Compressing takes seconds, and the values do not affect the cost. Any last byte is valid.
+        proposal = encode_proposal(spec, parent.adapter, _perturb(parent.adapter, seed=1), records=1000)
+        digests = [files.write_bytes(proposal[:-1] + bytes([number])) for number in range(MANY)]
         # The short vote runs before and after the long one, so that a change in the machine's load cancels.
         before_s, many_s, after_s = (
             _time_vote(folder, files, spec, parent, digests[:count]) for count in (FEW, MANY, FEW)
@@ -82,7 +82,7 @@ def _draft_task(folder: Path) -> tuple[TaskSpec, Parent]:
         for factor, shape in (("A", (rank, inputs)), ("B", (outputs, rank)))
     }
     manifest = Manifest.from_tensors(zeros)
-    digest = sha256_digest(data := manifest.encode(_perturb(zeros, MANY)))
+    digest = sha256_digest(data := manifest.encode(_perturb(zeros, seed=0)))
     spec = changed(drafted, manifest=manifest.model_dump(mode="json"), initial_adapter_digest=digest)
     return spec, read_parent(spec, digest, data)
 
