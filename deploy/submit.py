@@ -68,11 +68,13 @@ def submit(
             return action_result(hub, built.submit(hub, name), wait_s)
     lines = [f"wrote the task to {out}" if out else "the task is valid", f"digest {built.spec.digest}"]
     if cost:
-        lines.append(
-            f"a training step needs up to about {cost['step_memory_bytes'] / 1e9:.1f} GB of memory besides "
-            f"the model ({cost['weight_bytes'] / 1e9:.1f} GB), and {cost['step_core_seconds']:.0f} CPU "
-            "core-seconds without a GPU"
-        )
+        gb = {name.removesuffix("_bytes"): f"{value / 1e9:.1f} GB" for name, value in cost.items()}
+        lines += [
+            f"besides the model ({gb['weight']}), a training step needs up to about {gb['step_memory']} on a "
+            f"GPU, or {gb['step_min_memory']} with the smallest micro-batches",
+            f"on a CPU, it needs up to about {gb['step_cpu_memory']} and "
+            f"{cost['step_core_seconds']:.0f} core-seconds",
+        ]
     lines.append(built.terms.describe_fault_tolerance())
     result = {
         "digest": built.spec.digest,

@@ -8,7 +8,7 @@ import shutil
 import sysconfig
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import StringConstraints
 
@@ -16,6 +16,7 @@ from tier_local.errors import DeviceUnavailableError
 
 if TYPE_CHECKING:
     import torch
+    from numpy.typing import NDArray
 
 DeviceSetting = Annotated[str, StringConstraints(pattern=r"^(auto|cpu|cuda(:[1-9]?[0-9])?)$")]
 """`auto`, `cpu`, `cuda` (the first GPU) or `cuda:N`."""
@@ -111,6 +112,26 @@ def require_attention(attn_implementation: AttnImplementation | None, device: "t
             f"flash_attention_2 needs a GPU and the package flash-attn, and the device is {device}: provide "
             "both, or choose another attn_implementation"
         )
+
+
+def upload(values: "NDArray[Any] | torch.Tensor", device: "torch.device") -> "torch.Tensor":
+    """Copy values to a device, without waiting until a GPU has finished its earlier work."""
+    import torch
+
+    tensor = torch.as_tensor(values)
+    if tensor.is_cpu and device.type == "cuda":
+        return tensor.pin_memory().to(device, non_blocking=True)
+    return tensor.to(device)
+
+
+def measure_peak_bytes(device: "torch.device") -> int:
+    """Return this process's peak so far: of its tensors on a GPU, or else of its resident memory."""
+    import torch
+
+    if device.type == "cuda":
+        return torch.cuda.max_memory_allocated(device)
+    # `getrusage` would include the peak of the process that started this one.
+    return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]) << 10
 
 
 def describe_device(device: "torch.device") -> str:

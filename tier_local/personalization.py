@@ -5,7 +5,7 @@ The code that serves a network's requests is in a lower layer, and cannot import
 
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,8 @@ from tier_local.evaluation.evaluator import Evaluator
 from tier_local.evaluation.results import ALONE, PERSONALIZED, SHARED, Evaluation
 from tier_local.files import mmap_chunks
 from tier_local.run import Owner, Run
-from tier_local.site.idle import evict_idle_models
+from tier_local.site.gpu_queue import GpuLease
+from tier_local.site.idle import evict_idle_models, return_freed_memory
 from tier_local.site.model import load_task_kind
 from tier_local.site.permit import LocalWork, SitePolicy
 from tier_local.site.policy.resources import (
@@ -87,14 +88,25 @@ def personalize(
         permit.check()
         progress(stage, done, total)
 
-    with restore_memory_limit():
+    with restore_memory_limit(), closing(GpuLease()) as lease:
         permit = SitePolicy(site).admit(LocalWork("personalize", spec, model_digest=task.shared.digest))
         kind = load_task_kind(site, spec)
         records = permit.records(kind)
         evict_idle_models(site.state_folder)
-        device = select_permitted_device(site.local_device, permit.read_policy().resources)
+        limits = permit.read_policy().resources
+        lease.acquire(
+            site.state_folder, site.local_device, limits, permit.check, lambda text: progress(text, 0, 1)
+        )
+        device = select_permitted_device(site.local_device, limits)
         initial = task.initial or kind.create_initial_adapter(spec)
-        trainer = LocalTrainer(kind, spec, site.threads, device, site.attn_implementation)
+        trainer = LocalTrainer(
+            kind,
+            spec,
+            site.threads,
+            device,
+            site.attn_implementation,
+            micro_batch_tokens=site.micro_batch_tokens,
+        )
         limit_to_free_memory()
         offsets = compute_offsets(kind, records.training.examples)
         evaluator = Evaluator(
@@ -115,6 +127,8 @@ def personalize(
         )
         adapters = {ALONE: alone, SHARED: shared, PERSONALIZED: tuned}
         comparison = evaluator.evaluate(adapters, ALONE, num_generated=_NUM_GENERATED)
+        del trainer, evaluator
+        return_freed_memory()
     with _replace_folder(folder) as new:
         owner = Owner(name=site.site, label_offsets=None if offsets is None else offsets.tolist())
         run = Run.create(

@@ -76,7 +76,7 @@ class TrainReport(RoundReport):
     gradient_averaging: bool = False
     batch_size: int
     micro_batch_size: int
-    """Examples per forward pass. Gradients are accumulated if this is less than `batch_size`."""
+    """The task's limit on the examples in one pass. A site takes fewer if its token budget is lower."""
     gradient_checkpointing: bool
     learning_rate: float
     schedule: Schedule

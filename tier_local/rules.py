@@ -6,7 +6,7 @@ The messages leave the hospital, so they contain no numbers or paths and reveal 
 from enum import Enum
 
 REDUCE_MEMORY_HINT = (
-    "reduce data.max_tokens or training.micro_batch_size, or enable training.gradient_checkpointing"
+    "enable training.gradient_checkpointing, reduce data.max_tokens, or lower base_model.precision"
 )
 """Advice for out-of-memory errors."""
 

@@ -26,8 +26,8 @@ _SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.056
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
 _MAX_VOTE_EXAMPLES = 256
-_MICRO_BATCH_TOKENS = 1024
-"""Larger micro-batches use more memory without being faster."""
+_SHARED_PASS_TOKENS = 1024
+"""Private patients share a pass only where records are so short that it saves time."""
 _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 """Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
 _VOTES_PER_ROUND = 3
@@ -139,6 +139,7 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
     examples = _get_number(given, "training.epochs", 1) * records
     steps = math.ceil(examples / _get_number(given, "training.batch_size", batch_size))
     is_lora = get_setting(given, "adapter.method") in _LORA_METHODS
+    shared_rows = _SHARED_PASS_TOKENS // _get_number(given, "data.max_tokens", 1)
     return {
         "base_model": {"precision": "float32"},
         "adapter": {"target_modules": "all_linear", "layers_to_transform": "all"} if is_lora else {},
@@ -158,7 +159,8 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
             "min_inner_steps": _MIN_INNER_STEPS,
             "gradient_averaging": False,
             "batch_size": batch_size,
-            "micro_batch_size": _clip(_MICRO_BATCH_TOKENS // _get_number(given, "data.max_tokens", 1), 1, 4),
+            # Otherwise micro-batches are left to each site.
+            "micro_batch_size": _clip(shared_rows, 1, 4) if given.get("privacy") else None,
             "gradient_checkpointing": False,
         },
         "aggregation": {"space": "updates" if can_average_updates(given) else "factors"},

@@ -65,8 +65,9 @@ class StepRange:
 class Training(SpecModel):
     """Local training with AdamW (arXiv:1711.05101). Each inner round starts with fresh optimiser state.
 
-    ``micro_batch_size`` (gradient accumulation) and ``gradient_checkpointing`` save memory and affect the
-    result only through rounding.
+    Each site divides a batch into micro-batches that fit its memory; ``micro_batch_size`` is only an upper
+    limit for them. Like ``gradient_checkpointing``, they affect the result only through rounding, unless the
+    model has batch normalization.
 
     Attributes:
         trainer: ``builtin``, or the name of a trainer in the task's plugin.

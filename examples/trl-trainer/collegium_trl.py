@@ -25,6 +25,8 @@ from collegium.plugin import (
 IGNORE_INDEX = -100
 """The label of tokens that Transformers excludes from the loss."""
 
+MICRO_BATCH_TOKENS = 1024
+
 
 def train(context: TrainingContext) -> Tensors:
     """Train the parent adapter for one inner round.
@@ -61,7 +63,8 @@ def train(context: TrainingContext) -> Tensors:
 def build_config(context: TrainingContext) -> SFTConfig:
     """Translate the task's training options into TRL's."""
     training = context.spec.training
-    micro_batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
+    max_size = training.micro_batch_size or max(1, MICRO_BATCH_TOKENS // context.spec.data.max_tokens)
+    micro_batch_size = max(size for size in range(1, max_size + 1) if training.batch_size % size == 0)
     return SFTConfig(
         max_steps=len(context.learning_rates),
         per_device_train_batch_size=micro_batch_size,

@@ -73,7 +73,9 @@ CASES = {
     "chat-gradient-averaging": CHAT.change(training={"gradient_averaging": True}),
     "chat-full": CHAT.with_method("full"),
     "chat-prefix": CHAT.with_method("prefix_tuning", num_virtual_tokens=4),
-    "chat-tokens-bfloat16": CHAT.in_precision("bfloat16").change(adapter={"trainable_token_indices": [256]}),
+    "chat-tokens-bfloat16": CHAT.in_precision("bfloat16").change(
+        adapter={"trainable_token_indices": [256]}, aggregation={"space": "factors"}
+    ),
     "choices-cached-activations": CHOICES.change(adapter={"layers_to_transform": [3]}),
     "text": Case("text", [{"text": f"note {n} {n * n}"} for n in range(ROWS)], CHAT.save_base),
     "table": TABLE,

@@ -33,6 +33,7 @@ LORA = {"method": "lora", **ADAPTERS["lora"]}
 CASES: dict[str, dict[str, Any]] = {
     **{method: {"adapter": {"method": method, **options}} for method, options in ADAPTERS.items()},
     "uneven_micro_batches": {"micro_batch_size": 2},
+    "uneven_token_budget": {"micro_batch_tokens": 60},
     "idle_rank": {"batch_size": 1},
     "gradient_checkpointing": {"gradient_checkpointing": True, "micro_batch_size": 2},
     "activation_cache": {"steps": 8, "adapter": LORA | {"layers_to_transform": [1]}},
@@ -97,6 +98,7 @@ class Comparison:
         strategy: Strategy,
         adapter: dict[str, Any] = LORA,
         precision: str = "float32",
+        micro_batch_tokens: int | None = None,
         **training: object,
     ) -> None:
         folder = context.model_folder
@@ -110,7 +112,9 @@ class Comparison:
         self.parent = create_initial_adapter(spec.adapter, model, seed=1)
         self.spec = spec = changed(spec, manifest=Manifest.from_tensors(self.parent).model_dump(mode="json"))
         self.alone = Learner(load_kind(spec.data, folder), spec, 1, torch.device(group.device_type))
-        self.workers = RemoteLearner(group, folder, spec, strategy, None, ignore)
+        self.workers = RemoteLearner(
+            group, folder, spec, strategy, None, ignore, micro_batch_tokens=micro_batch_tokens
+        )
         random = np.random.default_rng(1)
         self.examples = [
             Example(random.integers(1, 100, length, np.int32), np.arange(length) > 2, 0)

@@ -98,6 +98,7 @@ class LeakageAudit:
         device: Default: the first GPU if there is one.
         seed: Chooses the targets, the coins and the secrets. DP-SGD's randomness is always fresh.
         canary_copies: For each canary, the number of records that contain its secret.
+        micro_batch_tokens: See `Learner`.
 
     Raises:
         InvalidInputError: There are too few patients, or the task has a plugin's trainer or a wrong ε.
@@ -113,6 +114,7 @@ class LeakageAudit:
         *,
         seed: int | None = None,
         canary_copies: Sequence[int] = DEFAULT_CANARY_COPIES,
+        micro_batch_tokens: int | None = None,
     ) -> None:
         if spec.training.trainer != BUILTIN_TRAINER:
             raise InvalidInputError("an audit cannot run a plugin's trainer")
@@ -137,7 +139,7 @@ class LeakageAudit:
         examples, indices = list(chain(*self._trained)), count()
         self._patients = [[next(indices) for _ in unit] for unit in self._trained]
         self._examples = with_offsets(examples, draw_offsets(spec, examples, self._patients))
-        self._learner = Learner(self._kind, spec, threads, device)
+        self._learner = Learner(self._kind, spec, threads, device, micro_batch_tokens=micro_batch_tokens)
 
     def run(
         self, initial_file: Buffer | None, rounds: int | None, progress: Callable[[str], None]

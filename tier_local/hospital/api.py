@@ -193,7 +193,7 @@ def get_status(hospital: HospitalDep) -> HospitalStatus:
 
 @operate.post("/v1/doctor", status_code=HTTPStatus.ACCEPTED)
 def run_doctor(hospital: HospitalDep, context: ContextDep, task: Digest | None = None) -> Job:
-    """Check policy, records, device, certificate and server. With `task`, also try one training step."""
+    """Check policy, records, device, certificate and server. With `task`, also run a trial round."""
     return context.start_job(partial(_run_doctor, hospital, hospital.find_offer(task) if task else None))
 
 

@@ -184,7 +184,7 @@ def init(
 
 @app.command()
 def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
+    """Check policy, records, device, certificates, server and disk, and try a task on its longest records."""
     with exit_on_error(translate_errors, as_json):
         spec = read_spec_option(spec_file)
         hospital = open_hospital(config)

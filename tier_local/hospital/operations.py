@@ -4,9 +4,10 @@ import json
 import shutil
 import tempfile
 import time
+import weakref
 import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
@@ -48,6 +49,7 @@ from tier_local.runners.participant import get_running_pid, has_changed_since_st
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.egress import lock_egress_log
@@ -476,16 +478,33 @@ class Hospital:
             approved = [spec for spec in self.list_offers() if policy.approves(spec.digest)]
             privacy_budget.assume_spent(state, policy, [*approved, *later_tasks])
 
-    def prepare_audit(self, spec: TaskSpec, dataset: str) -> "LeakageAudit":
-        """Set up a leakage audit of a task, approved or not, on a data set without withdrawn records."""
+    def prepare_audit(
+        self, spec: TaskSpec, dataset: str, progress: Callable[[str], None] = lambda _: None
+    ) -> "LeakageAudit":
+        """Set up a leakage audit of a task, approved or not, on a data set without withdrawn records.
+
+        It waits for the site's GPU, and holds it for as long as the result exists.
+        """
         from tier_local.evaluation.leakage_audit import LeakageAudit
 
         self._require_plugin(spec)
         policy, site = self.read_policy(), self.settings.site_file()
         self._find_dataset(dataset)
         permit = SitePolicy(site.with_dataset(dataset)).admit(LocalWork("audit", spec))
-        device = select_permitted_device(site.local_device, policy.resources)
-        return LeakageAudit(spec, site.model_cache, permit.read_raw(), site.threads, device)
+        with ExitStack() as held:
+            lease = held.enter_context(closing(GpuLease()))
+            lease.acquire(site.state_folder, site.local_device, policy.resources, permit.check, progress)
+            device = select_permitted_device(site.local_device, policy.resources)
+            audit = LeakageAudit(
+                spec,
+                site.model_cache,
+                permit.read_raw(),
+                site.threads,
+                device,
+                micro_batch_tokens=site.micro_batch_tokens,
+            )
+            weakref.finalize(audit, held.pop_all().close)
+        return audit
 
     def personalize(
         self, spec: TaskSpec, model: Buffer, digest: str, rounds: int | None, progress: Callable[[str], None]

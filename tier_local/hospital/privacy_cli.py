@@ -65,7 +65,7 @@ def audit(
             raise bad_input("there is no task to audit: give one with --spec")
         if data is None:
             dataset = hospital.choose_dataset(spec, dataset)
-            trial = hospital.prepare_audit(spec, dataset)
+            trial = hospital.prepare_audit(spec, dataset, print_status)
             source = f"{hospital.settings.name}, data set {dataset}"
         else:
             records, source = read_records(data / TRAINING_FILE, spec.data), str(data)

@@ -36,7 +36,7 @@ from tier_local.data.cells import match_label
 from tier_local.data.disclosure import find_contribution_limit, require_enough_patients
 from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.data.row_files import RowFile
-from tier_local.devices import AttnImplementation
+from tier_local.devices import AttnImplementation, upload
 from tier_local.errors import InvalidInputError, PluginError, as_invalid_input, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.export_check import reloading, require_same_outputs
@@ -53,6 +53,7 @@ from tier_local.training.adapters.module_weights import ModuleWeights
 from tier_local.training.label_offsets import adjust_logits, compute_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.training.task_model import ProgressCallback, TaskModel
+from tier_local.training.token_budget import EVALUATION_SCALE, TokenBudget
 
 IGNORE_INDEX = -100
 """Pads integer arrays. PyTorch's losses skip targets with this value."""
@@ -538,7 +539,7 @@ class ModuleModel(TaskModel[ArrayExample]):
     shared_pass_rows = 32
 
     def __init__(self, kind: ModuleKind[Any], spec: TaskSpec, device: torch.device) -> None:
-        self._kind, self._device = kind, device
+        self._kind, self._device, self.budget = kind, device, TokenBudget()
         self._batch_size = spec.training.micro_batch_size or spec.training.batch_size
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(spec.training.seed)
@@ -560,7 +561,7 @@ class ModuleModel(TaskModel[ArrayExample]):
             raise InvalidInputError(str(conflict))
         self.adapter.module.eval()
 
-    def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
+    def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> Tensor:
         """Accumulate the gradient of the weighted sum of `nll`, and return each example's loss."""
         for layer in self.adapter.module.modules():
             if isinstance(layer, nn.RNNBase):
@@ -569,8 +570,8 @@ class ModuleModel(TaskModel[ArrayExample]):
         for layer in self._batch_norms:
             layer.train(len(batch) > 1)
         _, losses_B = self._forward(batch, self._kind.nll)
-        (losses_B * torch.from_numpy(weights_B).to(losses_B)).sum().backward()  # type: ignore[no-untyped-call]
-        return losses_B.detach().double().cpu().numpy()
+        (losses_B * upload(weights_B, losses_B.device).to(losses_B)).sum().backward()  # type: ignore[no-untyped-call]
+        return losses_B.detach().double()
 
     def evaluate(
         self,
@@ -609,18 +610,20 @@ class ModuleModel(TaskModel[ArrayExample]):
         self.adapter.load(tensors)
         self.adapter.module.eval()
         order = sorted(range(len(examples)), key=lambda index: examples[index].length)
-        size = 1 if separately else self._batch_size
-        for start in range(0, len(order), size):
-            indices = order[start : start + size]
-            outputs, losses_B = self._forward([examples[index] for index in indices], self._kind.vote_loss)
-            yield indices, outputs.cpu(), losses_B.cpu()
+        for rows, (outputs, losses_B) in self.budget.map(
+            lambda rows: self._forward([examples[index] for index in order[rows]], self._kind.vote_loss),
+            [examples[index].length for index in order],
+            1 if separately else self._batch_size,
+            EVALUATION_SCALE,
+        ):
+            yield order[rows], outputs.cpu(), losses_B.cpu()
 
     def _forward(
         self, batch: Sequence[ArrayExample], loss: Callable[[Tensor, Tensor], Tensor]
     ) -> tuple[Tensor, Tensor]:
-        inputs = collate([example.inputs for example in batch]).to(self._device)
+        inputs = upload(collate([example.inputs for example in batch]), self._device)
         outputs = adjust_logits(self._kind.forward(self.adapter.module, inputs), batch)
-        losses_B = loss(outputs, collate([example.target for example in batch]).to(self._device))
+        losses_B = loss(outputs, upload(collate([example.target for example in batch]), self._device))
         if losses_B.shape != (len(batch),):
             raise InvalidInputError(
                 f"`nll` and `vote_loss` of {self._kind.data.kind} must return one value per example"

@@ -65,3 +65,8 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
     if multimodal and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING:
         return "AutoModelForImageTextToText"
     raise InvalidInputError(f"{config.model_type} is not a causal language model in Transformers")
+
+
+def is_quantized(config: PretrainedConfig) -> bool:
+    """Return whether a model was published in quantized form."""
+    return bool(getattr(config, "quantization_config", None))

@@ -10,7 +10,7 @@ Shapes: B batch size, T sequence length, H hidden size, N selected positions, V 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -20,10 +20,10 @@ import torch
 
 from contracts.task.base_model import Precision
 from contracts.task.compatibility import Feature, find_conflict
-from tier_local.devices import AttnImplementation, require_attention
+from tier_local.devices import AttnImplementation, require_attention, upload
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.models import packing
-from tier_local.models.auto_class import load_config, resolve_auto_class
+from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.float32_copy import find_float32_copy
 from tier_local.models.mapped_weights import exempt_from_memory_limit
 from tier_local.models.model_files import CONFIG_FILE
@@ -86,15 +86,18 @@ def build_precision_options(folder: Path, precision: Precision) -> dict[str, Any
     """Return the arguments of `from_pretrained` for a precision, as plain values that a model card can show.
 
     Raises:
-        InvalidInputError: `precision` is `nf4` and bitsandbytes is not installed.
+        InvalidInputError: The model needs bitsandbytes, which is not installed. Or it was published in
+            quantized form, and cannot have this precision.
     """
-    if precision != "nf4":
+    config = load_config(folder)
+    if not is_quantized(config) and precision != "nf4":
         return {"dtype": precision}
     if find_spec("bitsandbytes") is None:
         raise InvalidInputError("the precision nf4 needs bitsandbytes at the site: install collegium[nf4]")
-    if getattr(load_config(folder), "quantization_config", None):
-        # It was published in quantized form, and brings its own settings.
-        return {"dtype": "bfloat16"}
+    if is_quantized(config):
+        require_precision(folder, precision)
+        # It brings its own settings. Transformers would convert only some of its weights to another dtype.
+        return {"dtype": "auto"}
     quantization = {
         "quant_method": "bitsandbytes",
         "load_in_4bit": True,
@@ -103,6 +106,16 @@ def build_precision_options(folder: Path, precision: Precision) -> dict[str, Any
         "bnb_4bit_compute_dtype": "bfloat16",
     }
     return {"dtype": "bfloat16", "quantization_config": quantization}
+
+
+def require_precision(folder: Path, precision: Precision) -> None:
+    """Raise `InvalidInputError` if a model that was published quantized cannot have this precision."""
+    config = load_config(folder)
+    if is_quantized(config) and precision not in ("nf4", str(config.dtype).removeprefix("torch.")):
+        raise InvalidInputError(
+            f"base_model/precision: the base model was published in quantized form, and cannot be trained in "
+            f"{precision}; set the precision to nf4, or use the model's unquantized version"
+        )
 
 
 def load_model_as_stored(folder: Path) -> PreTrainedModel:
@@ -223,6 +236,8 @@ def get_decoder(model: PreTrainedModel) -> nn.Module:
 class LanguageModel:
     """A causal language model whose decoder and LM head run separately.
 
+    On a GPU, a model in 16 bits runs under autocast, so that a float32 adapter is computed in 16 bits too.
+
     Args:
         model: The Transformers model.
         module: The module to call with input ids, such as a PEFT wrapper. Defaults to `model`.
@@ -236,6 +251,9 @@ class LanguageModel:
         self._max_packed_tokens, self._is_packing = 0, True
         self._hidden_size: int = model.config.get_text_config().hidden_size
         self._vocab_size = len(model.get_input_embeddings().weight)
+        self._device: torch.device = model.device
+        self._dtype: torch.dtype = model.dtype
+        self.uses_autocast = self._device.type == "cuda" and self._dtype != torch.float32
 
     @property
     def hidden_state_bytes(self) -> int:
@@ -272,7 +290,8 @@ class LanguageModel:
         """Run the decoder.
 
         Args:
-            input_ids_BT: Right-padded token ids, int64; negative values are padding.
+            input_ids_BT: Right-padded token ids, int64; negative values are padding. Keep them on the
+                CPU, where they are checked and packed, so that the host need not wait for a GPU.
 
         Returns:
             The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
@@ -284,11 +303,19 @@ class LanguageModel:
             )
         packed = self.pack(input_ids_BT)
         if packed is None:
-            return self._run_decoder(input_ids=input_ids_BT.clamp(min=0))
-        return packed.unpack(self._run_decoder(**packed.inputs(self._model.dtype)))
+            return self._run_decoder(input_ids=upload(input_ids_BT.clamp(min=0), self._device))
+        packed = packed.to(self._device)
+        return packed.unpack(self._run_decoder(**packed.inputs(self._dtype)))
+
+    def _autocast(self) -> AbstractContextManager[object]:
+        # Each weight is used once in a pass, so caching its cast would only take memory.
+        return (
+            torch.autocast("cuda", self._dtype, cache_enabled=False) if self.uses_autocast else nullcontext()
+        )
 
     def _run_decoder(self, **inputs: Tensor) -> Tensor:
-        output = run_until(self._decoder, lambda: self._module(**inputs, use_cache=False))
+        with self._autocast():
+            output = run_until(self._decoder, lambda: self._module(**inputs, use_cache=False))
         self._output_type = type(output)
         hidden_BTH: Tensor = output.last_hidden_state
         # Drop the virtual tokens that prompt tuning prepends.
@@ -306,11 +333,11 @@ class LanguageModel:
         assert self._output_type is not None, "call hidden_states first"
         output = self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))
         head = self._model.get_output_embeddings()
-        with ExitStack() as patches:
+        with self._autocast(), ExitStack() as patches:
             patches.enter_context(patch_forward([self._decoder], lambda *_args, **_options: output))
             # A subclass, such as a quantized layer, may store its weights differently.
             if token_ids_S is not None and type(head) is torch.nn.Linear:
-                needed_S = torch.unique(token_ids_S).to(hidden_NH.device)
+                needed_S = upload(torch.unique(token_ids_S), hidden_NH.device)
                 patches.enter_context(patch_forward([head], partial(_project_onto, head, needed_S)))
             # The model requires input ids, but the stubbed decoder ignores them.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)

@@ -1,4 +1,4 @@
-"""Model size and context length, default hyperparameters by size, and the memory of the weights."""
+"""Model size and context length, default hyperparameters by size, and estimates of memory."""
 
 from dataclasses import dataclass
 from math import prod
@@ -8,7 +8,7 @@ from typing import Any
 from safetensors import safe_open
 
 from contracts.task.base_model import Precision
-from tier_local.models.auto_class import load_config, resolve_auto_class
+from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.model_files import list_model_files
 
 
@@ -33,6 +33,12 @@ _SMALL_LLAMA_RATE = 2e-3
 """Measured with SmolLM2-135M. It does not carry over to other architectures: Pythia-70M is unstable at it."""
 _NF4_BYTES = 0.52
 """Per weight, including the scales."""
+_NORM_BYTES = 8
+"""Per hidden unit: each of a block's two normalizations keeps its input in float32."""
+_EXPERT_COPIES = 4
+"""Further copies of a token's hidden state for each expert that it visits."""
+_UNFUSED_COPIES = 4
+"""The activation functions of GPT-2 and gpt-oss are written in Python, and keep intermediate results."""
 
 
 def select_preset(parameters: int) -> SizePreset:
@@ -70,11 +76,54 @@ def estimate_weight_bytes(folder: Path, precision: Precision) -> int:
 
     model = build_empty_model(folder)
     parameters: int = model.num_parameters()
-    if precision != "nf4":
+    if precision != "nf4" and not is_quantized(model.config):
         return parameters * (4 if precision == "float32" else 2)
     layers = set(model.modules()) - {model.get_output_embeddings()}
     quantized: int = sum(each.weight.numel() for each in layers if type(each) in (nn.Linear, Conv1D))
     return round(_NF4_BYTES * quantized) + 2 * (parameters - quantized)
+
+
+def estimate_block_bytes(model: Any, length: int, number_bytes: int) -> int:
+    """Estimate the activations that an average block keeps for its backward pass, per token.
+
+    They are about the inputs and outputs of its linear layers. Fused attention adds nothing to those.
+
+    Args:
+        model: The result of `build_empty_model`.
+        length: The tokens of a sequence.
+        number_bytes: The size of one activation.
+    """
+    from tier_local.models.blocks import find_linear_layers, get_blocks
+
+    text, blocks = model.config.get_text_config(), get_blocks(model)
+    shapes = [
+        model.get_submodule(name).weight.shape for name in find_linear_layers(model, range(len(blocks)))
+    ]
+    experts, per_token = _find_experts(model)
+    widths = sum(map(sum, shapes)) + per_token * sum(sum(each.shape[1:]) for each in experts)
+    width = widths / len(blocks) + per_token * _EXPERT_COPIES * text.hidden_size
+    if any(type(each).__name__ == "NewGELUActivation" for each in blocks[0].modules()):
+        width += _UNFUSED_COPIES * max(map(max, shapes))
+    elif text.model_type == "gpt_oss":
+        width += _UNFUSED_COPIES * per_token * text.intermediate_size
+    total = number_bytes * width + _NORM_BYTES * text.hidden_size
+    if text._attn_implementation == "eager":
+        # The attention weights, before and after their conversion from float32.
+        total += getattr(text, "num_attention_heads", 0) * length * (4 + number_bytes)
+    return round(float(total))
+
+
+def count_idle_parameters(model: Any) -> int:
+    """Count the parameters of the experts that a token does not visit."""
+    experts, per_token = _find_experts(model)
+    return sum(int(each.numel() - per_token * each[0].numel()) for each in experts)
+
+
+def _find_experts(model: Any) -> tuple[list[Any], int]:
+    """Return the experts' weights, each `(experts, outputs, inputs)`, and how many experts a token visits."""
+    experts = [each for name, each in model.named_parameters() if each.ndim == 3 and "conv" not in name]
+    per_token = getattr(model.config.get_text_config(), "num_experts_per_tok", None)
+    return experts, (per_token or max(map(len, experts))) if experts else 0
 
 
 def build_empty_model(folder: Path) -> Any:

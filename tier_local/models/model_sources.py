@@ -190,6 +190,8 @@ def _require_known_architecture(folder: Path) -> None:
     if not is_encoder(config):
         resolve_auto_class(config)
     stored = (getattr(config, "quantization_config", None) or {}).get("quant_method")
+    if stored is not None and is_encoder(config):
+        raise InvalidInputError("only a causal language model can be quantized; use the unquantized version")
     if stored not in (None, "bitsandbytes"):
         raise InvalidInputError(
             f"the model is quantized with {stored}, which not every machine can train; use its bfloat16 "

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import torch
 
+from tier_local.devices import upload
+
 if TYPE_CHECKING:
     from numpy.typing import NDArray
     from torch import Tensor
@@ -120,6 +122,10 @@ class PackedBatch:
             used += length - shared
         index_BT += np.arange(count)[:, None] // rows * pack_tokens
         return tokens_GN, positions_GN, attends_GNN, index_BT
+
+    def to(self, device: torch.device) -> PackedBatch:
+        """Return the batch on a device."""
+        return PackedBatch(*(upload(each, device) for each in vars(self).values()))
 
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
         """Return `input_ids`, `position_ids` and `attention_mask` for a forward pass over the packed rows.

@@ -10,8 +10,9 @@ from nvflare.apis.executor import Executor
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.nvflare.file_transfer import CellTransport
+from tier_local.report import Progress, Stage
 from tier_local.site import handlers
 from tier_local.site.cache import SiteCache
 from tier_local.site.failures import strip_error_details
@@ -45,7 +46,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
             task_name: Unused; the request says what to do.
             shareable: The server's message.
             fl_ctx: NVFlare's context, which identifies the site.
-            abort_signal: Cancels file transfers when triggered.
+            abort_signal: Cancels file transfers, and a wait for the GPU or workers, when triggered.
         """
         try:
             site = load_site_file(fl_ctx.get_identity_name())
@@ -58,7 +59,14 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         self._close_transport()
         self._transport = transport
         task = FLModelUtils.from_shareable(shareable).meta
-        return _to_shareable(handlers.handle_request(site, task, transport, self._cache))
+
+        def stop_waiting_if_aborted(progress: Progress) -> None:
+            if progress.stage is Stage.LOADING and abort_signal.triggered:
+                raise JobFailedError("the server ended the job while the site was waiting to start")
+
+        return _to_shareable(
+            handlers.handle_request(site, task, transport, self._cache, stop_waiting_if_aborted)
+        )
 
     def _close_transport(self) -> None:
         if self._transport is not None:

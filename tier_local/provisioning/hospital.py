@@ -26,6 +26,7 @@ from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.schema import ROOT_DATASET
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.settings import WorkerSettings
+from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 
 SETTINGS_FILE = "hospital.toml"
 RESULTS_FOLDER = "results"
@@ -71,6 +72,10 @@ class HospitalSettings(BaseModel):
     attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
     """The attention implementation: `eager`, `sdpa` or `flash_attention_2`. If unset, `sdpa` for models
     that support it, and `eager` for others.
+    """
+    micro_batch_tokens: Annotated[int, Field(ge=1, le=1 << 20)] = DEFAULT_MICRO_BATCH_TOKENS
+    """The most tokens in one training pass of a causal language model, including padding. Votes take twice
+    as many. The site lowers this by itself when memory runs out, except with `fsdp`.
     """
     idle_timeout_seconds: Annotated[int, Field(ge=0, le=604_800)] = 600
     """Idle time after which the model and the tokenized records are removed from memory. They are freed
@@ -138,6 +143,7 @@ class HospitalSettings(BaseModel):
             device=self.device,
             attn_implementation=self.attn_implementation,
             workers=self.workers,
+            micro_batch_tokens=self.micro_batch_tokens,
             idle_timeout_seconds=self.idle_timeout_seconds,
             progress_file=workspace / "progress.json",
             recipient=f"the server of {self.network}",

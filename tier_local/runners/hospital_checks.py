@@ -58,8 +58,8 @@ def hospital_checks(
     Args:
         hospital: The hospital's settings.
         settings_file: The file that they were read from.
-        spec: A task to try, or None. If the local checks pass, a sandboxed subprocess trains one step on the
-            real records and discards the result.
+        spec: A task to try, or None. If the local checks pass, a sandboxed subprocess trains and votes on the
+            longest records, and discards the results.
         now: The current time, for tests.
         with_workers: Whether to run the checks that start the site's workers, if it has any.
     """
@@ -98,7 +98,7 @@ def hospital_checks(
     if not can_compute:
         found.append(note("workers", "not checked; `collegium hospital doctor` starts them and tries a task"))
     elif spec is None:
-        found.append(note("task", "no task was checked; name one to try a training step"))
+        found.append(note("task", "no task was checked; name one to run a trial round"))
     elif all_pass(own):
         found += [ok("task", f"{spec.name}, {spec.digest}"), *_check_in_sandbox(hospital, spec)]
     return found
@@ -240,12 +240,12 @@ def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list
     name, timeout_s = ("device", _DEVICE_TIMEOUT_S) if spec is None else ("trial round", _TRIAL_TIMEOUT_S)
     slurm = hospital.workers and hospital.workers.slurm
     try:
-        return _run_dry_run(hospital, spec, timeout_s + (slurm.queue_timeout_seconds if slurm else 0))
+        return _run_subprocess(hospital, spec, timeout_s + (slurm.queue_timeout_seconds if slurm else 0))
     except subprocess.TimeoutExpired as error:
         return [failed(name, f"no response within {error.timeout:.0f} s")]
 
 
-def _run_dry_run(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: float) -> list[Check]:
+def _run_subprocess(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: float) -> list[Check]:
     site = hospital.site_file()
     with (
         tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name,
@@ -259,7 +259,7 @@ def _run_dry_run(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: f
         profile = build_site_profile(site)
         done = subprocess.run(
             replace(profile, write=(*profile.write, scratch)).command(
-                [sys.executable, "-P", "-m", "tier_local.site.dry_run", name]
+                [sys.executable, "-P", "-m", "tier_local.site.doctor", name]
             ),
             env=build_federation_environment(site.threads, scratch)
             | SITE_ENVIRONMENT

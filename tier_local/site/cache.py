@@ -12,6 +12,7 @@ from tier_local.kinds.base import AnyKind
 from tier_local.messages import JobHeader, Train
 from tier_local.privacy.keys import SessionKey
 from tier_local.site.adapters import AdapterCache
+from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.idle import IdleTimer, return_freed_memory
 from tier_local.site.permit import Permit
 from tier_local.site.policy.resources import restore_memory_limit
@@ -42,6 +43,8 @@ class SiteCache:
     learner: "AnyLearner | None" = None
     workers: WorkerGroup | None = None
     """The processes that hold the model, unless this one does."""
+    gpu_lease: GpuLease = field(default_factory=GpuLease)
+    """Held until the model is freed."""
     records: RecordCache = field(default_factory=RecordCache)
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
     """For each site's data folder, the parent digest, round and inner round of its last training."""
@@ -85,6 +88,7 @@ class SiteCache:
         self.drop_learner()
         if was_loaded:
             return_freed_memory()
+        self.gpu_lease.close()
 
     def drop_learner(self) -> None:
         """Forget the loaded model, and stop the site's workers if it has any."""
@@ -103,7 +107,10 @@ class SiteCache:
                 self._in_use.release()
 
     def _start_timer(self, site: SiteFile) -> None:
-        if self.kind is not None and site.idle_timeout_seconds is not None and not self._is_closed:
+        if site.idle_timeout_seconds is None:
+            # No timer would hear a request to make room, so other work would wait forever.
+            self.gpu_lease.close()
+        elif self.kind is not None and not self._is_closed:
             grace_s = _MID_ROUND_GRACE_SECONDS if self.is_mid_round else 0.0
             self._timer = IdleTimer(self.free, site.idle_timeout_seconds, site.state_folder, grace_s)
 

@@ -147,9 +147,8 @@ class _Handlers:
         trainer = Trainer(
             permit, model, start, permit.records(model.kind, self.cache.records, start), progress
         )
-        update = trainer.compute_gradient(self.cache) if training.gradient_averaging else trainer.train()
-        if model.learner is not None:
-            permit.site.log_skipped(model.learner.pop_errors())
+        update = trainer.run(self.cache)
+        model.log_incidents(permit.site)
         if is_swarm:
             swarm = self._join_swarm(request, adapters)
             return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
@@ -167,7 +166,7 @@ class _Handlers:
         sums = permit.mechanism.vote(
             model.kind, model.learner, adapters.distinct, records.selection, progress
         )
-        permit.site.log_skipped(model.learner.pop_errors())
+        model.log_incidents(permit.site)
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
         vote = results.Vote(
             {

@@ -64,10 +64,10 @@ class IdleTimer:
                 self._free()
 
     def _wait(self, locks: ExitStack) -> None:
-        if not try_lock(locks.enter_context(_open_lock(self._folder / _IDLE_LOCK)), shared=True):
+        if not try_lock(locks.enter_context(open_lock(self._folder / _IDLE_LOCK)), shared=True):
             return
         while time.monotonic() < self._deadline_s and not self._cancelled.wait(_IDLE_POLL_SECONDS):
-            with _open_lock(self._folder / _REQUEST_LOCK) as request:
+            with open_lock(self._folder / _REQUEST_LOCK) as request:
                 if not try_lock(request, shared=True):
                     return
 
@@ -77,7 +77,7 @@ def evict_idle_models(state_folder: Path) -> None:
     if not (state_folder / _IDLE_LOCK).exists():
         return
     deadline_s = time.monotonic() + _EVICTION_TIMEOUT_SECONDS
-    with _open_lock(state_folder / _IDLE_LOCK) as idle, _open_lock(state_folder / _REQUEST_LOCK) as request:
+    with open_lock(state_folder / _IDLE_LOCK) as idle, open_lock(state_folder / _REQUEST_LOCK) as request:
         while not try_lock(idle):
             if time.monotonic() > deadline_s:
                 _log.warning("another task's process has not freed its idle model; working beside it")
@@ -98,7 +98,8 @@ def return_freed_memory() -> None:
 
 
 @contextmanager
-def _open_lock(path: Path) -> Iterator[int]:
+def open_lock(path: Path) -> Iterator[int]:
+    """Open or create a lock file. Any lock on the descriptor ends with the block."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
         yield descriptor

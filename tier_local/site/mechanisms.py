@@ -228,6 +228,11 @@ class _Private(Mechanism):
 
     def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
         scope = self._scope
+        if scope.purpose is not None:
+            # The task's one draw is paid for by its first round, and must not come from a trial's records.
+            return with_offsets(
+                dataset.examples, draw_offsets(scope.spec, dataset.examples, self.group(dataset))
+            )
         if self._settings.label_noise_multiplier and self._read_offsets() is None:
             with scope.lock_log() as (log, _):
                 has_trained = self._open_account(scope.require_policy(), log).released.train > 0

@@ -17,7 +17,7 @@ from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import Progress, Stage
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import evict_idle_models, return_freed_memory
-from tier_local.site.permit import Permit
+from tier_local.site.permit import Permit, TaskPermit
 from tier_local.site.policy.resources import has_lost_gpus, limit_to_free_memory, select_permitted_device
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.agent import WorkerPlan
@@ -35,7 +35,7 @@ _SECONDS_BETWEEN_PROGRESS = 0.5
 class ProgressReporter:
     """Progress callback that checks the permit, and rewrites the site's progress file at a limited rate."""
 
-    def __init__(self, permit: Permit, on_progress: Callable[[Progress], None]) -> None:
+    def __init__(self, permit: TaskPermit, on_progress: Callable[[Progress], None]) -> None:
         trains = permit.request.job.kind == "train"
         self._permit, self._on_progress, self._next_s = permit, on_progress, 0.0
         self._stage = Stage.TRAINING if trains else Stage.EVALUATING
@@ -55,7 +55,7 @@ class ProgressReporter:
         self._on_progress(progress)
 
     def report_waiting(self) -> None:
-        """Report that the workers are still starting. Raises `PolicyRefusalError` if the work must stop."""
+        """Report a wait for the GPU or for workers. Raises `PolicyRefusalError` if the work must stop."""
         self._permit.check()
         # Another task's workers may have become idle since, and hold the allocation that these wait for.
         evict_idle_models(self._permit.site.state_folder)
@@ -78,15 +78,22 @@ class SiteModel:
     device: "torch.device"
     workers: WorkerGroup | None
 
+    def log_incidents(self, site: SiteFile) -> None:
+        """Write the errors that the learner has caught, and any lack of memory, to the site's local log."""
+        if self.learner is not None:
+            site.log_skipped(self.learner.pop_errors())
+            if (budget := self.learner.get_budget()).was_reduced:
+                site.log_locally(f"memory ran out, so the token budget is now {budget.max_tokens}")
 
-def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: ProgressReporter) -> SiteModel:
+
+def load_model(permit: TaskPermit, cache: SiteCache, start: Tensors, progress: ProgressReporter) -> SiteModel:
     """Return the task's model within the policy's memory and GPU limits, from the cache if it is there.
 
     Args:
         permit: The permit of a training or evaluation request.
         cache: Keeps the model for the next request.
         start: An adapter of the task, which a newly loaded model must accept.
-        progress: Reports the wait for workers.
+        progress: Reports the wait for the GPU and for workers.
     """
     site, spec, request, limits = permit.site, permit.spec, permit.request, permit.read_policy().resources
     cache.select_limits(limits)
@@ -94,6 +101,11 @@ def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: Progr
     evict_idle_models(site.state_folder)
     kind = cache.kind = cache.kind or load_task_kind(site, spec)
     plan = select_workers(site, spec, request.job.kind)
+    if plan is None or plan.settings.slurm is None:
+        # Slurm has a queue of its own.
+        cache.gpu_lease.acquire(
+            site.state_folder, site.device, limits, progress.report_waiting, site.log_locally
+        )
     device = select_permitted_device(site.device if plan is None else "cpu", limits)
     needs_learner = request.job.kind == "evaluate" or spec.training.trainer == BUILTIN_TRAINER
     if not needs_learner or (cache.workers is not None and not cache.workers.is_usable()):
@@ -106,8 +118,10 @@ def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: Progr
         if plan is not None:
             site.log_locally(f"waiting for {plan.settings.world_size} workers to start")
             cache.workers = WorkerGroup(plan, limits, progress.report_waiting)
-        cache.learner = create_learner(
-            site, kind, spec, cache.workers or device, progress.report_waiting, catches_errors=True
+        # The hospital's own staff should see an error at once, but a server must not (ADR 0069).
+        place, is_for_server = cache.workers or device, isinstance(permit, Permit)
+        cache.learner = _create_learner(
+            site, kind, spec, place, progress.report_waiting, catches_errors=is_for_server
         )
         # Raises if the manifest does not fit the model, while the cause can still be reported.
         cache.learner.with_adapter(start)
@@ -119,14 +133,14 @@ def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: Progr
     return SiteModel(kind, cache.learner, device, cache.workers)
 
 
-def create_learner(
+def _create_learner(
     site: SiteFile,
     kind: AnyKind,
     spec: TaskSpec,
     place: "torch.device | WorkerGroup",
     wait: Callable[[], None],
     *,
-    catches_errors: bool = False,
+    catches_errors: bool,
 ) -> "AnyLearner":
     """Load a task's model on a device, or in running workers while calling `wait`, which may raise."""
     from tier_local.site.workers.remote_learner import RemoteLearner
@@ -134,7 +148,13 @@ def create_learner(
 
     if not isinstance(place, WorkerGroup):
         return Learner(
-            kind, spec, site.threads, place, site.attn_implementation, catches_errors=catches_errors
+            kind,
+            spec,
+            site.threads,
+            place,
+            site.attn_implementation,
+            catches_errors=catches_errors,
+            micro_batch_tokens=site.micro_batch_tokens,
         )
     strategy = (site.workers or WorkerSettings()).strategy
     return RemoteLearner(
@@ -145,6 +165,7 @@ def create_learner(
         site.attn_implementation,
         wait,
         catches_errors=catches_errors,
+        micro_batch_tokens=site.micro_batch_tokens,
     )
 
 

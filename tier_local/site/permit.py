@@ -176,9 +176,23 @@ class _HeldResult:
     log_deferred: Callable[[], None] | None
 
 
-class _TaskPermit:
+class TaskPermit:
+    """Permission to work on a task, for a server or for the hospital's staff.
+
+    Attributes:
+        site: The site's local settings, with the task's data set.
+        spec: The task.
+        request: The request.
+        mechanism: Protects the result.
+        checkpoints: Stores the progress of training on this permit's records; None keeps nothing.
+    """
+
+    checkpoints: RoundCheckpoints | None = None
+
     def __init__(self, scope: Scope) -> None:
         self._scope, self._store, self._next_check_s = scope, RecordStore(scope), 0.0
+        self.site, self.spec, self.request = scope.site, scope.spec, scope.request
+        self.mechanism = create_mechanism(scope)
 
     def read_policy(self) -> Policy:
         """Return the hospital's current policy."""
@@ -191,24 +205,17 @@ class _TaskPermit:
             self.read_policy()
 
 
-class Permit(_TaskPermit):
+class Permit(TaskPermit):
     """Permission to serve one request. Obtain it from `SitePolicy.admit`.
 
     Its methods, except `fetch` and `fail`, raise `PolicyRefusalError` once the policy forbids the request.
-
-    Attributes:
-        site: The site's local settings, with the task's data set.
-        spec: The task.
-        request: The server's request.
-        mechanism: Protects the result.
-        checkpoints: Stores the progress of training on this permit's records.
     """
+
+    checkpoints: RoundCheckpoints
 
     def __init__(self, scope: Scope, transport: FileTransport, origin: "Permit | None") -> None:
         self._workload, self._transport = _admit(scope), transport
         super().__init__(scope)
-        self.site, self.spec, self.request = scope.site, scope.spec, scope.request
-        self.mechanism = create_mechanism(scope)
         self.checkpoints = RoundCheckpoints(self.site, self.spec, self.request)
         self._selection: Selection | None = None
         self._logged_version: str | None = None
@@ -453,19 +460,23 @@ class Permit(_TaskPermit):
         return [each for each in sums if (each.task_digest, each.use) == wanted]
 
 
-class LocalPermit(_TaskPermit):
+class LocalPermit(TaskPermit):
     """Permission for `LocalWork`. Obtain it from `SitePolicy.admit`. It can release nothing.
 
     Its methods raise `PolicyRefusalError`. The records and any error must stay at the hospital.
     """
 
     def __init__(self, scope: Scope) -> None:
-        super().__init__(scope)
         if scope.purpose == "rehearse":
             _admit(scope)
         else:
-            limit_memory(self.read_policy().resources)
+            limit_memory(scope.require_policy().resources)
             scope.is_admitted = True
+        super().__init__(scope)
+        if scope.purpose == "rehearse" and self.spec.privacy is not None:
+            # A trial must not miss the patients that it has chosen.
+            everyone = self.spec.privacy.model_copy(update={"sample_rate": 1.0})
+            self.spec = self.spec.model_copy(update={"privacy": everyone})
 
     def read_raw(self) -> Sequence[Record]:
         """Return the training records, not tokenized. Raises `InvalidInputError` if one does not fit."""

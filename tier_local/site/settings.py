@@ -18,6 +18,7 @@ from tier_local.rules import Rule
 from tier_local.site.policy.schema import ROOT_DATASET, Policy, read_policy
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.settings import WorkerSettings
+from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 
 SITE_LOG_FILE = "site.log"
 MAX_SITE_LOG_BYTES = 16 << 20
@@ -39,6 +40,7 @@ class SiteFile(BaseModel):
     threads: int
     device: DeviceSetting = "auto"
     attn_implementation: AttnImplementation | None = None
+    micro_batch_tokens: int = DEFAULT_MICRO_BATCH_TOKENS
     workers: WorkerSettings | None = None
     """None works in the site's own process."""
     idle_timeout_seconds: float | None = None

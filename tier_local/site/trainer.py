@@ -16,7 +16,7 @@ from tier_local.plugins.store import find_plugin
 from tier_local.plugins.trainers import run_trainer
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import SiteModel
-from tier_local.site.permit import Permit, PermittedRecords
+from tier_local.site.permit import PermittedRecords, TaskPermit
 from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import Dataset
 from tier_local.site.results import Update
@@ -43,7 +43,7 @@ class Trainer:
 
     def __init__(
         self,
-        permit: Permit,
+        permit: TaskPermit,
         model: SiteModel,
         start: Tensors,
         records: PermittedRecords,
@@ -60,9 +60,14 @@ class Trainer:
             self._spec.training.seed, self._site.site, job.parent_digest, job.round_number
         )
 
-    def train(self) -> Update:
+    def run(self, cache: SiteCache) -> Update:
+        """Return the trained adapter, or with gradient averaging a gradient."""
+        return self._compute_gradient(cache) if self._spec.training.gradient_averaging else self._train()
+
+    def _train(self) -> Update:
         """Train for the inner round's steps, or for those that an earlier attempt left."""
         saved, steps, log = self._saved, self._steps, self._site.log_locally
+        checkpoints = self._permit.checkpoints
         if isinstance(saved, Update):
             log(f"inner round {self._request.inner_round.number} is replayed from its checkpoint")
             self._progress(steps.stop, steps.total)
@@ -82,14 +87,15 @@ class Trainer:
                 self._progress,
                 steps,
                 resume=saved,
-                save=self._permit.checkpoints.save_state,
+                save=None if checkpoints is None else checkpoints.save_state,
                 patients=self._permit.mechanism.group(self._dataset),
             )
             update = self._finish(trained.tensors, trained)
-        self._permit.checkpoints.save_result(update)
+        if checkpoints is not None:
+            checkpoints.save_result(update)
         return update
 
-    def compute_gradient(self, cache: SiteCache) -> Update:
+    def _compute_gradient(self, cache: SiteCache) -> Update:
         """Compute the gradient of the round's next batch. The cache keeps the remaining batches."""
         assert self._model.learner is not None
         folder, inner = self._site.data_folder, self._request.inner_round

@@ -80,7 +80,7 @@ def is_own_start(site: SiteFile, spec: TaskSpec, initial: Tensors | None = None)
     marker = site.state_folder / RECOMPUTED_FOLDER / spec.digest
     if marker.exists():
         return True
-    is_own = _matches(spec, _recompute(site, spec), initial)
+    is_own = _matches(spec, recompute_initial_adapter(site, spec), initial)
     return_freed_memory()
     if is_own:
         site.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -127,7 +127,8 @@ def _accepts_start(policy: Policy, spec: TaskSpec) -> bool:
     return "initial-adapter" in policy.grants[spec.digest].outside_weights
 
 
-def _recompute(site: SiteFile, spec: TaskSpec) -> Tensors:
+def recompute_initial_adapter(site: SiteFile, spec: TaskSpec) -> Tensors:
+    """Return the initial adapter that a task's spec yields at this site."""
     if is_derivable(spec):
         return derive_initial_adapter(spec)
     return load_task_kind(site, spec).create_initial_adapter(spec)

@@ -20,6 +20,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor, nn
 
+from tier_local.devices import upload
 from tier_local.privacy.noise import sample_gaussian, sample_index
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.loss_scaling import LossScaler
@@ -65,8 +66,8 @@ def sum_clipped_gradients(
         elif len(group) == 1:
             compute = partial(_compute_alone, model, group[0], micro_batch_size, before_pass)
         else:
-            before_pass()
-            compute = partial(_compute_together, model, [example for (example,) in group])
+            examples = [example for (example,) in group]
+            compute = partial(_compute_in_shared_passes, model, examples, before_pass)
         if (gradients := boundary.attempt("a gradient", compute)) is None:
             if len(group) == 1:
                 dropped += 1
@@ -95,7 +96,7 @@ def add_noise(parameters: Sequence[Tensor], std: float) -> None:
         parameter.grad = parameter.grad.contiguous()
         for block in torch.split(parameter.grad.view(-1), _NOISE_BLOCK_SIZE):
             # Rounding a float64 sum discards the low bits that can betray its terms (Mironov 2012).
-            block.copy_(block.double() + torch.from_numpy(sample_gaussian(len(block), std)).to(block.device))
+            block.copy_(block.double() + upload(sample_gaussian(len(block), std), block.device))
 
 
 def _compute_factors(
@@ -137,18 +138,33 @@ def _compute_alone(
 ) -> list[Tensor]:
     """Return one patient's gradient for each trainable parameter, `(1, ...)`."""
     parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
+    budget, lengths = model.budget.copy(), [each.length for each in examples]
+
+    def run_pass(loss_scale: float, rows: slice) -> Tensor:
+        before_pass()
+        return model.backward(examples[rows], np.full(len(examples[rows]), loss_scale / targets))
 
     def backward(loss_scale: float) -> NDArray[np.float64]:
-        losses = []
-        for start in range(0, len(examples), micro_batch_size):
-            before_pass()
-            rows = examples[start : start + micro_batch_size]
-            losses.append(model.backward(rows, np.full(len(rows), loss_scale / targets)))
-        return np.concatenate(losses)
+        discard = model.adapter.module.zero_grad
+        losses = budget.accumulate(partial(run_pass, loss_scale), lengths, micro_batch_size, discard)
+        return torch.cat(losses).cpu().numpy()
 
     # A new scaler, so that one patient's overflow does not change the precision for the next.
     LossScaler(parameters, model.dtype).compute_gradients(backward)
     return [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
+
+
+def _compute_in_shared_passes(
+    model: TaskModel[Any], examples: Sequence[AnyExample], before_pass: Callable[[], None]
+) -> list[Tensor]:
+    """Return the examples' gradients, `(B, ...)`, from as few passes as the token budget allows."""
+
+    def run_pass(rows: slice) -> list[Tensor]:
+        before_pass()
+        return _compute_together(model, examples[rows])
+
+    passes = [each for _, each in model.budget.copy().map(run_pass, [each.length for each in examples])]
+    return passes[0] if len(passes) == 1 else [torch.cat(parts) for parts in zip(*passes, strict=True)]
 
 
 def _compute_in_random_rows(

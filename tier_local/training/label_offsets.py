@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares
+from tier_local.devices import upload
 from tier_local.errors import InvalidInputError
 from tier_local.privacy.noise import Patients, sample_gaussian, sample_patients
 from tier_local.training.error_boundary import ErrorBoundary
@@ -105,4 +106,4 @@ def adjust_logits(logits: Tensor, examples: Sequence[AnyExample]) -> Tensor:
     if logits.ndim < 2 or logits.shape[-1] != len(offsets[0]):
         raise InvalidInputError("a classifier's outputs must have one logit per label in the last dimension")
     shape = len(examples), *[1] * (logits.ndim - 2), logits.shape[-1]
-    return logits + logits.new_tensor(np.stack(offsets)).reshape(shape)
+    return logits + upload(np.stack(offsets), logits.device).to(logits.dtype).reshape(shape)

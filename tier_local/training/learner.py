@@ -26,7 +26,7 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import StepRange, Training
-from tier_local.devices import AttnImplementation, configure_determinism, select_device
+from tier_local.devices import AttnImplementation, configure_determinism, measure_peak_bytes, select_device
 from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.training import dp_sgd
 from tier_local.training.adapters.attached import to_numpy
@@ -43,6 +43,7 @@ from tier_local.training.task_model import (
     TaskModel,
     average_windows,
 )
+from tier_local.training.token_budget import TokenBudget
 from tier_local.training.training_state import (
     CheckpointTimer,
     SaveCallback,
@@ -91,6 +92,7 @@ class Learner:
         attn_implementation: How to compute attention. Default: Transformers' choice.
         catches_errors: Treat an error in an example's loss or gradient like a value that is not finite,
             as a site must in a server's job. `pop_errors` reports the causes.
+        micro_batch_tokens: Replaces the initial token budget of a model that has one.
     """
 
     def __init__(
@@ -102,6 +104,7 @@ class Learner:
         attn_implementation: AttnImplementation | None = None,
         *,
         catches_errors: bool = False,
+        micro_batch_tokens: int | None = None,
     ) -> None:
         torch.set_num_threads(threads)
         self.device = device or select_device("auto")
@@ -109,6 +112,8 @@ class Learner:
         self._kind, self._spec = kind, spec
         self._boundary = ErrorBoundary(is_strict=not catches_errors)
         self.model = self._load(kind, attn_implementation)
+        if micro_batch_tokens is not None and self.model.budget.max_tokens is not None:
+            self.model.budget.max_tokens = micro_batch_tokens
         self._adapter = self.model.adapter
         self._weights_S: NDArray[np.float64] = np.ones(0)
         self._loss_scaler = LossScaler(list(self._adapter.parameters.values()), self.model.dtype)
@@ -126,7 +131,9 @@ class Learner:
         save: SaveCallback | None = None,
         patients: Patients | None = None,
     ) -> TrainedAdapter:
-        """Train an adapter with AdamW, from fresh optimizer state. Equal arguments give identical weights.
+        """Train an adapter with AdamW, from fresh optimizer state.
+
+        On a CPU, equal arguments give identical weights, unless a lack of memory changes the micro-batches.
 
         An example whose gradient diverges is dropped and training continues, because a failure would reveal
         that such a record exists.
@@ -299,7 +306,10 @@ class Learner:
                 return True
             if with_gradient:
                 self._adapter.load(adapter)
+                # A step also holds the patients' sum and Adam's two moments.
+                reserved = [torch.empty_like(each) for each in 3 * self._adapter.list_trainable()]
                 self.model.backward(self.model.prepare_training([example], [0], 0), np.ones(1))
+                del reserved
                 self._adapter.module.eval().zero_grad(set_to_none=True)
             else:
                 self._evaluate_unguarded(adapter, [example])
@@ -312,6 +322,14 @@ class Learner:
     def pop_errors(self) -> dict[str, int]:
         """Return how often each error was caught since the last call. The texts quote no record."""
         return self._boundary.pop_causes()
+
+    def get_budget(self) -> TokenBudget:
+        """Return the model's current token budget."""
+        return self.model.budget
+
+    def measure_peak_bytes(self) -> int:
+        """Return the peak memory on the device so far, including any other process that runs the model."""
+        return measure_peak_bytes(self.device) + self.model.measure_outside_peak_bytes()
 
     def with_training(self, training: Training) -> Self:
         """Return a learner for the same loaded model with another batch size, learning rate or schedule."""
@@ -454,18 +472,25 @@ class Learner:
         The loss is divided by `step_tokens`, so every token weighs the same in any micro-batch.
         `check_cancelled` runs before each micro-batch, because a task may request steps that take hours.
         """
-        micro_batch_size = self._spec.training.micro_batch_size or len(examples)
-        losses = []
-        for start in range(0, len(examples), micro_batch_size):
+        check_cancelled = self._boundary.exempt(check_cancelled)
+
+        def backward(rows: slice) -> Tensor:
             check_cancelled()
-            rows = examples[start : start + micro_batch_size]
-            backward = partial(self.model.backward, rows, self._weigh(rows) * loss_scale / step_tokens)
-            if (losses_B := self._boundary.attempt("a gradient", backward)) is None:
-                # NaN reaches all ranks with the sum of the gradients, so they look for the cause together.
-                parameter = self._adapter.list_trainable()[0]
-                parameter.grad, losses_B = torch.full_like(parameter, np.nan), np.full(len(rows), np.nan)
-            losses.append(losses_B)
-        return np.concatenate(losses)
+            return self.model.backward(examples[rows], self._weigh(examples[rows]) * loss_scale / step_tokens)
+
+        accumulate = partial(
+            self.model.budget.accumulate,
+            backward,
+            [each.length for each in examples],
+            self._spec.training.micro_batch_size,
+            self._adapter.module.zero_grad,
+        )
+        if (losses := self._boundary.attempt("a gradient", accumulate)) is None:
+            # NaN reaches all ranks with the sum of the gradients, so they look for the cause together.
+            parameter = self._adapter.list_trainable()[0]
+            parameter.grad = torch.full_like(parameter, np.nan)
+            return np.full(len(examples), np.nan)
+        return torch.cat(losses).cpu().numpy()
 
     def _recompute_without_diverging(
         self, examples: Sequence[AnyExample], step_tokens: int, check_cancelled: Callable[[], None]

@@ -54,9 +54,13 @@ class LocalTrainer:
         threads: int,
         device: torch.device | None = None,
         attn_implementation: AttnImplementation | None = None,
+        *,
+        micro_batch_tokens: int | None = None,
     ) -> None:
         self._kind, self._spec = kind, spec.model_copy(update={"privacy": None})
-        self._learner = Learner(kind, self._spec, threads, device, attn_implementation)
+        self._learner = Learner(
+            kind, self._spec, threads, device, attn_implementation, micro_batch_tokens=micro_batch_tokens
+        )
         self.model = self._learner.model
 
     def train(

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from math import ceil
 from typing import Any
 
 import numpy as np
@@ -73,11 +72,14 @@ class ReplicatedLearner(Learner):
         loss_scale: float,
     ) -> NDArray[np.float64]:
         own, losses_B = _select_share(len(examples)), np.zeros(len(examples))
+        share = [examples[index] for index in own]
+        # Counted first: afterwards, the ranks with more passes would be waiting for this one's shards.
+        padding_passes = self._count_padding_passes(share)
         if own:
-            # The loss is divided by the whole step's tokens, so shares of any size simply add up.
-            share = [examples[index] for index in own]
+            # The loss is divided by the whole step's tokens, so shares of any size simply add up. The ranks
+            # meet only after all passes, so each can reduce its token budget on its own.
             losses_B[own] = super()._add_gradients(share, step_tokens, check_cancelled, loss_scale)
-        for _ in range(self._count_padding_passes(len(own), len(examples))):
+        for _ in range(padding_passes):
             super()._add_gradients(examples[:1], step_tokens, check_cancelled, 0.0)
         self._sum_gradients()
         return self._sum_over_ranks(losses_B)
@@ -98,7 +100,7 @@ class ReplicatedLearner(Learner):
         self._sum_gradients()
         return loss_nats, tokens, int(self._sum_over_ranks(np.array([float(dropped)]))[0])
 
-    def _count_padding_passes(self, own: int, total: int) -> int:
+    def _count_padding_passes(self, share: Sequence[AnyExample]) -> int:
         """Return how many micro-batches of weight zero this rank must add to keep in step with the others."""
         return 0
 
@@ -138,7 +140,8 @@ class ShardedLearner(ReplicatedLearner):
     """One rank's `Learner` under FSDP, which keeps only a shard of each frozen transformer block.
 
     A rank that has run out of examples runs passes whose results it discards. It catches no errors, because
-    the other ranks would wait for the rest of an abandoned pass, and so it cannot serve a private task.
+    the other ranks would wait for the rest of an abandoned pass. So it cannot serve a private task, nor
+    reduce its token budget.
     """
 
     def _load(
@@ -148,11 +151,16 @@ class ShardedLearner(ReplicatedLearner):
             raise InvalidInputError(str(conflict))
         self._boundary.is_strict = True
         self._sharded = kind.load_sharded_model(self._spec, self.device, attn_implementation)
+        self._sharded.budget.is_fixed = True
         return self._sharded
 
-    def _count_padding_passes(self, own: int, total: int) -> int:
-        size = self._spec.training.micro_batch_size or total
-        return ceil(ceil(total / distributed.get_world_size()) / size) - ceil(own / size)
+    def _count_padding_passes(self, share: Sequence[AnyExample]) -> int:
+        own = len(
+            self.model.budget.split([each.length for each in share], self._spec.training.micro_batch_size)
+        )
+        passes = np.zeros(distributed.get_world_size())
+        passes[distributed.get_rank()] = own
+        return int(self._sum_over_ranks(passes).max()) - own
 
     @contextmanager
     def _uneven_forward_passes(self) -> Iterator[None]:

@@ -18,6 +18,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import Data
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
+from tier_local.training.token_budget import TokenBudget
 
 if TYPE_CHECKING:
     import torch
@@ -41,7 +42,7 @@ class AnyExample(Protocol):
 
     @property
     def length(self) -> int:
-        """The size by which examples are sorted into batches, to reduce padding."""
+        """The tokens or input values, by which examples are sorted and divided into micro-batches."""
 
     def to_bytes(self) -> bytes:
         """Serialize the example with a length prefix, for hashing a dataset."""
@@ -68,6 +69,8 @@ class TaskModel(ABC, Generic[ExampleT]):
     Attributes:
         adapter: The weights that the task trains.
         dtype: The dtype of the activations.
+        budget: Limits the size of every pass. The caller of `backward` applies it; other methods do so
+            themselves.
         per_example_layers: Linear layers that hold all trainable weights, and from which DP-SGD may take
             per-example gradients in a shared pass. Empty unless the model is known never to mix its rows.
         shared_pass_rows: Pad every such pass to this many rows, so that not even rounding depends on other
@@ -77,6 +80,7 @@ class TaskModel(ABC, Generic[ExampleT]):
 
     adapter: AttachedAdapter
     dtype: torch.dtype
+    budget: TokenBudget
     per_example_layers: Sequence[torch.nn.Module] = ()
     shared_pass_rows: int | None = None
     calibrated_bias: torch.Tensor | None = None
@@ -101,9 +105,18 @@ class TaskModel(ABC, Generic[ExampleT]):
         """Return the number of terms in a batch's summed loss: its examples, or their target tokens."""
         return len(batch)
 
+    def measure_outside_peak_bytes(self) -> int:
+        """Return the peak memory of another process in which the model runs; 0 if it runs in this one."""
+        return 0
+
     @abstractmethod
-    def backward(self, batch: Sequence[ExampleT], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
-        """Accumulate the gradient of the weighted sum of losses; return each example's mean loss in nats."""
+    def backward(self, batch: Sequence[ExampleT], weights_B: NDArray[np.float64]) -> torch.Tensor:
+        """Accumulate the gradient of the weighted sum of losses, in one pass.
+
+        Returns:
+            Each example's mean loss in nats, float64 `(B,)`. It may stay on a GPU, since reading it makes
+            the host wait.
+        """
 
     @abstractmethod
     def evaluate(

@@ -20,6 +20,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
+from tier_local.devices import upload
 from tier_local.kinds.language.encoding import Batch, Example, batches_by_length
 from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, patch_forward, run_until
 
@@ -122,17 +123,18 @@ class ActivationCache:
         self._returns_tuples = isinstance(output, tuple)
         hidden = output[0] if self._returns_tuples else output
         packed = self._model.pack(input_ids_BT)
-        hidden_BTH = (hidden if packed is None else packed.unpack(hidden)).cpu()
+        hidden_BTH = hidden.cpu() if packed is None else packed.unpack(hidden.cpu())
         return [each[: len(row.input_ids)].clone() for each, row in zip(hidden_BTH, rows, strict=True)]
 
     def _run_upper(self, rows: Sequence[Example], states: list[Tensor]) -> Tensor:
         input_ids_BT = self._input_ids(rows)
-        hidden = pad_sequence(states, batch_first=True).to(self._device)
+        hidden = pad_sequence(states, batch_first=True)
         if (packed := self._model.pack(input_ids_BT)) is not None:
             hidden = packed.pack(hidden, input_ids_BT >= 0)
+        hidden = upload(hidden, self._device)
         output = (hidden, None) if self._returns_tuples else hidden
         with patch_forward(self._blocks, lambda *_args, **_options: output):
             return self._model.hidden_states(input_ids_BT)
 
     def _input_ids(self, rows: Sequence[Example]) -> Tensor:
-        return torch.from_numpy(Batch.collate(rows).input_ids).to(self._device)
+        return torch.from_numpy(Batch.collate(rows).input_ids)

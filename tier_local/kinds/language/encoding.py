@@ -39,6 +39,7 @@ from tier_local.kinds.base import RecordEncoder
 from tier_local.kinds.language.chat_templates import get_chat_template, has_reasoning_markup, split_reasoning
 from tier_local.kinds.language.windows import plan_windows
 from tier_local.models.tokenizer import get_control_tokens
+from tier_local.training.token_budget import TokenBudget
 
 if TYPE_CHECKING:
     from transformers import GenerationConfig, PreTrainedTokenizerFast
@@ -441,27 +442,26 @@ def _message(role: str, content: str) -> dict[str, str]:
     return {"role": role, "content": content}
 
 
-def batches_by_length(
-    examples: Sequence[Example], batch_tokens: int, group: int = 1
-) -> Iterator[tuple[list[int], Batch]]:
-    """Group examples of similar length into batches under a token budget.
+def sort_by_length(examples: Sequence[Example], group: int = 1) -> tuple[list[int], list[int]]:
+    """Return the examples' indices, shortest record first, and for each the greatest length in its record.
+
+    A record has `group` consecutive examples. They stay adjacent, as they share a prefix.
+    """
+    lengths = np.array([each.length for each in examples]).reshape(-1, group).max(axis=1).repeat(group)
+    order = np.argsort(lengths, kind="stable")
+    return order.tolist(), lengths[order].tolist()
+
+
+def batches_by_length(examples: Sequence[Example], batch_tokens: int) -> Iterator[tuple[list[int], Batch]]:
+    """Group examples of similar length into batches of a fixed maximum size.
 
     Args:
         examples: The examples to batch.
         batch_tokens: Maximum tokens per batch, including padding. A longer example is batched alone.
-        group: Number of consecutive examples per record. They stay adjacent, as they share a prefix.
 
     Yields:
         The indices of the batch's rows in `examples`, and the batch.
     """
-    lengths = np.array([len(example.input_ids) for example in examples]).reshape(-1, group).max(axis=1)
-    indices: list[int] = []
-    for record in np.argsort(lengths, kind="stable"):
-        longest = int(lengths[record])
-        for index in range(record * group, (record + 1) * group):
-            if indices and (len(indices) + 1) * longest > batch_tokens:
-                yield indices, Batch.collate([examples[each] for each in indices])
-                indices = []
-            indices.append(index)
-    if indices:
-        yield indices, Batch.collate([examples[each] for each in indices])
+    order, lengths = sort_by_length(examples)
+    for rows in TokenBudget(batch_tokens).split(lengths):
+        yield order[rows], Batch.collate([examples[index] for index in order[rows]])

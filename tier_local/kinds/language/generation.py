@@ -6,7 +6,7 @@ Shapes: B batch size, T length of the longest prompt.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -15,10 +15,10 @@ from numpy.typing import NDArray
 from torch.nn.utils.rnn import pad_sequence
 from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
 
+from tier_local.devices import upload
 from tier_local.kinds.language.encoding import PAD
+from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS, GENERATION_SCALE, TokenBudget
 
-_BATCH_TOKENS = 16_384
-"""Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
 _BATCH_ROWS = 64
 _LABEL_BIAS = 1000.0
 """Exceeds any difference between logits, and leaves float32 enough digits to compare them."""
@@ -42,6 +42,7 @@ def generate_completions(
     stop_token_ids: Sequence[int],
     progress: Callable[[int, int], None] = lambda *_: None,
     streamer: TextStreamer | None = None,
+    budget: TokenBudget | None = None,
 ) -> list[list[int]]:
     """Complete each prompt greedily, whatever the model's own sampling settings are.
 
@@ -52,6 +53,7 @@ def generate_completions(
         stop_token_ids: The tokens that end one.
         progress: Called after each batch with `(prompts done, all prompts)`.
         streamer: Receives the tokens of a single prompt's completion.
+        budget: Limits the prompt and completion tokens of a batch. Default: a new default budget.
 
     Returns:
         The token ids of each completion, without the stop token, in the order of `prompts`.
@@ -67,11 +69,13 @@ def generate_completions(
         # Any id works: padding is masked, and completions are cut at their stop token.
         pad_token_id=stop_token_ids[0] if stop_token_ids else 0,
     )
-    completions: list[list[int]] = [[] for _ in prompts]
-    done = 0
-    for indices in _batch_indices(prompts, max_new_tokens):
-        rows = [torch.tensor(prompts[index], dtype=torch.long, device=model.device) for index in indices]
-        input_ids_BT = pad_sequence(rows, batch_first=True, padding_value=PAD, padding_side="left")
+    # Longest first, so that running out of memory shows at once.
+    order = sorted(range(len(prompts)), key=lambda index: -len(prompts[index]))
+
+    def generate(part: slice) -> list[list[int]]:
+        rows = [torch.tensor(prompts[index], dtype=torch.long) for index in order[part]]
+        padded_BT = pad_sequence(rows, batch_first=True, padding_value=PAD, padding_side="left")
+        input_ids_BT = upload(padded_BT, model.device)
         with torch.inference_mode():
             output_ids = model.generate(
                 input_ids=input_ids_BT.clamp(min=0),
@@ -79,11 +83,16 @@ def generate_completions(
                 generation_config=config,
                 streamer=streamer,
             )
-        for index, row in zip(indices, output_ids[:, input_ids_BT.shape[1] :].tolist(), strict=True):
+        return list(output_ids[:, input_ids_BT.shape[1] :].tolist())
+
+    completions: list[list[int]] = [[] for _ in prompts]
+    budget = budget or TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
+    lengths = [len(prompts[index]) + max_new_tokens for index in order]
+    for part, outputs in budget.map(generate, lengths, _BATCH_ROWS, GENERATION_SCALE):
+        for index, row in zip(order[part], outputs, strict=True):
             length = next((at for at, token in enumerate(row) if token in stop_token_ids), len(row))
             completions[index] = row[:length]
-        done += len(indices)
-        progress(done, len(prompts))
+        progress(part.stop, len(prompts))
     return completions
 
 
@@ -109,12 +118,3 @@ def build_label_bias(
         total = _LABEL_BIAS * len(prefix) + float(np.log(np.mean(branches[prefix])))
         biases[prefix] = total - sum(biases.get(prefix[start:], 0.0) for start in range(1, len(prefix)))
     return [[list(prefix), bias] for prefix, bias in biases.items()]
-
-
-def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) -> Iterator[list[int]]:
-    """Batch prompt indices by length, longest first so that running out of memory shows at once."""
-    order = sorted(range(len(prompts)), key=lambda index: -len(prompts[index]))
-    while order:
-        rows = max(1, min(_BATCH_ROWS, _BATCH_TOKENS // (len(prompts[order[0]]) + max_new_tokens)))
-        yield order[:rows]
-        del order[:rows]

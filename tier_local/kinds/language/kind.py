@@ -41,7 +41,7 @@ from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
 from tier_local.kinds.metrics import compute_text_metrics, decode_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
-from tier_local.models.language_model import load_model
+from tier_local.models.language_model import load_model, require_precision
 from tier_local.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
@@ -106,7 +106,8 @@ class CausalLm(TaskKind[Example]):
         return sanitize_text("".join(parts))
 
     def require_fits(self, spec: TaskSpec) -> None:
-        """Check the task's prompts, and compare `max_tokens` with the model's context length."""
+        """Check the task's prompts and precision, and compare `max_tokens` with the model's context."""
+        require_precision(self.model_folder, spec.base_model.precision)
         prompts = f"{self.data.system or ''} {getattr(self.data, 'prompt', '')}"
         if token := next((each for each in get_control_tokens(self.tokenizer) if each in prompts), None):
             raise InvalidInputError(
@@ -124,9 +125,9 @@ class CausalLm(TaskKind[Example]):
 
     def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
         """Estimate the worst case from the model's configuration."""
-        memory_bytes, core_s = estimate_step_cost(spec, self.model_folder)
+        step = estimate_step_cost(spec, self.model_folder)._asdict()
         weight_bytes = estimate_weight_bytes(self.model_folder, spec.base_model.precision)
-        return {"weight_bytes": weight_bytes, "step_memory_bytes": memory_bytes, "step_core_seconds": core_s}
+        return {"weight_bytes": weight_bytes} | {f"step_{name}": value for name, value in step.items()}
 
     def encode_record(self, record: Record) -> tuple[Example, int] | None:
         """Apply the chat template, tokenize, and build the loss mask."""
@@ -310,7 +311,9 @@ class CausalLm(TaskKind[Example]):
         stop_ids = self.encoder.list_stop_tokens(module.generation_config)
         longest = max(limits, default=1)
         streamer = on_text and generation.build_streamer(self.tokenizer, on_text)
-        completions = generation.generate_completions(module, prompts, longest, stop_ids, progress, streamer)
+        completions = generation.generate_completions(
+            module, prompts, longest, stop_ids, progress, streamer, model.budget
+        )
         return [
             self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
             for tokens, limit in zip(completions, limits, strict=True)

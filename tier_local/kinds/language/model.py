@@ -8,6 +8,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
+from dataclasses import dataclass
+from functools import partial
 from itertools import chain, filterfalse, product
 from pathlib import Path
 
@@ -15,6 +17,7 @@ import numpy as np
 import torch
 import transformers.modeling_utils
 from numpy.typing import NDArray
+from peft.helpers import disable_input_dtype_casting
 from torch import Tensor
 from torch.nn.functional import cross_entropy
 
@@ -22,21 +25,23 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import get_label_shares, require_language_data
-from tier_local.devices import AttnImplementation
+from tier_local.devices import AttnImplementation, upload
 from tier_local.kinds.language.activation_cache import ActivationCache, Groups, group_examples
-from tier_local.kinds.language.encoding import Batch, Encoder, Example, batches_by_length
+from tier_local.kinds.language.encoding import Batch, Encoder, Example, batches_by_length, sort_by_length
 from tier_local.kinds.language.objectives import TargetPositions, build_objective
 from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.training.adapters import AttachedAdapter, attach
 from tier_local.training.label_offsets import adjust_logits
 from tier_local.training.task_model import ProgressCallback, TaskModel, average_windows
+from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS, EVALUATION_SCALE, TokenBudget
 
-_EVAL_BATCH_TOKENS = 2048
-"""Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
+LOGITS_CHUNK_SIZES = {"cpu": 64, "cuda": 256}
+"""Positions per call of the LM head. With a vocabulary of 250,000, the logits of 64 take 64 MB.
+
+A GPU needs more of them, or it would spend its time reading the head's weights.
+"""
 _COLLECTION_BATCH_TOKENS = 512
-_LOGITS_CHUNK_SIZE = 64
-"""Positions per call of the LM head. With a vocabulary of 250,000, their logits take 64 MB."""
 _MIN_CACHED_EPOCHS = 1 / 3
 """Training that covers less of its data in a round would cache mostly activations that it never uses."""
 _ROW_WISE_MODEL_TYPES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
@@ -65,7 +70,7 @@ class CausalLmModel(TaskModel[Example]):
         self._spec, self._encoder, self.device = spec, encoder, device
         self._objective = build_objective(encoder, get_label_shares(spec.data))
         model, self.adapter = self._load(folder, device, attn_implementation)
-        self.dtype = model.dtype
+        self.dtype, self.budget = model.dtype, TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
         self._model = LanguageModel(model, self.adapter.module)
         self._model.enable_packing()
         self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
@@ -99,8 +104,13 @@ class CausalLmModel(TaskModel[Example]):
         """Return the number of target tokens in a batch."""
         return len(self._objective.target_positions(Batch.collate(batch)).targets)
 
-    def backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
+    def backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         """Accumulate the gradient of the weighted token losses; return each example's mean loss per token."""
+        # With gradient checkpointing, the backward pass repeats the forward pass, so this covers both.
+        with self._without_input_casts():
+            return self._backward(batch, weights_B)
+
+    def _backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         padded = Batch.collate(batch)
         positions = self._objective.target_positions(padded)
         hidden_BTH = (
@@ -111,18 +121,19 @@ class CausalLmModel(TaskModel[Example]):
         hidden_NH = _gather(hidden_BTH, positions)
         # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
         leaf_NH = hidden_NH.detach().requires_grad_()
-        weights_N = torch.from_numpy(weights_B[positions.rows]).to(self.device)
+        weights_N = upload(weights_B[positions.rows], self.device)
         token_losses = []
         for chunk, scores, targets_N in self._score_chunks(leaf_NH, positions):
             rows = [batch[row] for row in positions.rows[chunk]]
             scores = self._objective.adjust(scores, rows, positions.positions[chunk].tolist())
             losses_N = cross_entropy(scores, targets_N, reduction="none")
             (losses_N * weights_N[chunk]).sum().backward()  # type: ignore[no-untyped-call]
-            token_losses.append(losses_N.detach().double().cpu().numpy())
+            token_losses.append(losses_N.detach().double())
         # It does not if only the head has an adapter.
         if hidden_NH.requires_grad:
             hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
-        return np.bincount(positions.rows, np.concatenate(token_losses)) / np.bincount(positions.rows)
+        targets_B = np.bincount(positions.rows, minlength=len(batch))
+        return torch.stack([each.mean() for each in torch.split(torch.cat(token_losses), targets_B.tolist())])
 
     def evaluate(
         self,
@@ -167,31 +178,32 @@ class CausalLmModel(TaskModel[Example]):
         rows_per_example = len(rows) // len(examples)
         metrics = {name: _LossAccumulator(len(rows)) for name in adapters}
         done, loaded = 0, None
-        with torch.inference_mode():
-            # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
-            # each adapter once instead of once per batch.
-            groups = [[name] for name in adapters] if self._activations is None else [list(adapters)]
-            part = rows_per_example if separately else len(rows)
-            batches = (
-                ([start + index for index in indices], batch)
-                for start in range(0, len(rows), part)
-                for indices, batch in batches_by_length(
-                    rows[start : start + part], _EVAL_BATCH_TOKENS, rows_per_example
-                )
-            )
-            for group, (indices, batch) in product(groups, batches):
-                for name in group:
-                    if name != loaded:
-                        self.adapter.load(adapters[name])
-                        loaded = name
-                    hidden_BTH = (
-                        self._model.hidden_states(self._input_ids(batch))
-                        if self._activations is None
-                        else self._activations.hidden_states([rows[index] for index in indices])
-                    )
-                    self._accumulate(metrics[name], indices, hidden_BTH, batch)
-                done += len(indices) * len(group)
-                progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
+
+        def score(names: Sequence[str], order: Sequence[int], part: slice) -> dict[str, _Scores]:
+            nonlocal loaded
+            scores = {}
+            for name in names:
+                if name != loaded:
+                    loaded = None
+                    self.adapter.load(adapters[name])
+                    loaded = name
+                scores[name] = self._score(rows, order[part])
+            return scores
+
+        # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
+        # each adapter once instead of once per batch.
+        groups = [[name] for name in adapters] if self._activations is None else [list(adapters)]
+        size = rows_per_example if separately else len(rows)
+        with torch.inference_mode(), self._without_input_casts():
+            for names, start in product(groups, range(0, len(rows), size)):
+                order, lengths = sort_by_length(rows[start : start + size], rows_per_example)
+                work = partial(score, names, [start + index for index in order])
+                budget = self.budget.copy() if separately else self.budget
+                for part, scores in budget.map(work, lengths, scale=EVALUATION_SCALE):
+                    for name in names:
+                        metrics[name].add(scores[name])
+                    done += (part.stop - part.start) * len(names)
+                    progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
         return metrics
 
     @torch.no_grad()
@@ -255,22 +267,31 @@ class CausalLmModel(TaskModel[Example]):
         self, hidden_NH: Tensor, positions: TargetPositions
     ) -> Iterator[tuple[slice, Tensor, Tensor]]:
         """Yield chunks of the positions whose logits take little memory, with their scores and targets."""
-        objective, targets_N = self._objective, torch.from_numpy(positions.targets).to(self.device)
-        for start in range(0, len(targets_N), _LOGITS_CHUNK_SIZE):
-            chunk = slice(start, start + _LOGITS_CHUNK_SIZE)
+        objective, targets_N = self._objective, upload(positions.targets, self.device)
+        size = LOGITS_CHUNK_SIZES[self.device.type]
+        for start in range(0, len(targets_N), size):
+            chunk = slice(start, start + size)
             scores = objective.select_logits(self._model.logits(hidden_NH[chunk], objective.scored_tokens))
             yield chunk, scores, targets_N[chunk]
 
-    def _accumulate(
-        self, metrics: _LossAccumulator, indices: Sequence[int], hidden_BTH: Tensor, batch: Batch
-    ) -> None:
-        positions = self._objective.target_positions(batch)
-        rows_N = np.array(indices)[positions.rows]
-        for chunk, scores, targets_N in self._score_chunks(_gather(hidden_BTH, positions), positions):
-            losses_N = cross_entropy(scores, targets_N, reduction="none")
-            metrics.add(rows_N[chunk], losses_N.double().cpu().numpy())
+    def _score(self, rows: Sequence[Example], indices: Sequence[int]) -> _Scores:
+        """Evaluate some of the rows in one pass, with the loaded adapter."""
+        batch = Batch.collate(chosen := [rows[index] for index in indices])
+        hidden_BTH = (
+            self._model.hidden_states(self._input_ids(batch))
+            if self._activations is None
+            else self._activations.hidden_states(chosen)
+        )
+        positions, losses, label_logits = self._objective.target_positions(batch), [], []
+        for _, scores, targets_N in self._score_chunks(_gather(hidden_BTH, positions), positions):
+            losses.append(cross_entropy(scores, targets_N, reduction="none"))
             if self._objective.scored_tokens is not None:
-                metrics.label_logits |= zip(rows_N[chunk].tolist(), scores.cpu().numpy(), strict=True)
+                label_logits.append(scores)
+        return _Scores(
+            np.array(indices)[positions.rows],
+            torch.cat(losses).double().cpu().numpy(),
+            torch.cat(label_logits).cpu().numpy() if label_logits else None,
+        )
 
     def _load(
         self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
@@ -281,7 +302,23 @@ class CausalLmModel(TaskModel[Example]):
         return model, attach(model, self._spec.adapter)
 
     def _input_ids(self, batch: Batch) -> Tensor:
-        return torch.from_numpy(batch.input_ids).to(self.device)
+        return torch.from_numpy(batch.input_ids)
+
+    def _without_input_casts(self) -> AbstractContextManager[None]:
+        """Keep PEFT from casting a layer's input to float32, only for autocast to cast it back."""
+        context: AbstractContextManager[None] = disable_input_dtype_casting(
+            self.adapter.module, self._model.uses_autocast
+        )
+        return context
+
+
+@dataclass(frozen=True, eq=False)
+class _Scores:
+    """One adapter's results at a batch's target positions: rows and losses `(N,)`, and logits `(N, S)`."""
+
+    rows: NDArray[np.int64]
+    losses: NDArray[np.float64]
+    label_logits: NDArray[np.float64] | None
 
 
 class _LossAccumulator:
@@ -293,9 +330,11 @@ class _LossAccumulator:
         self._nats = np.zeros(rows)
         self._tokens = np.zeros(rows, dtype=np.int64)
 
-    def add(self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64]) -> None:
-        np.add.at(self._nats, rows_N, losses_N)
-        np.add.at(self._tokens, rows_N, 1)
+    def add(self, scores: _Scores) -> None:
+        np.add.at(self._nats, scores.rows, scores.losses)
+        np.add.at(self._tokens, scores.rows, 1)
+        if scores.label_logits is not None:
+            self.label_logits |= zip(scores.rows.tolist(), scores.label_logits, strict=True)
 
     def score_labels(self, examples: Sequence[Example]) -> NDArray[np.float64]:
         """Return the labels' log-probabilities, with the examples' offsets, `(B, S)`."""
@@ -313,6 +352,6 @@ class _LossAccumulator:
 
 
 def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
-    rows = torch.from_numpy(target_positions.rows).to(hidden_BTH.device)
-    positions = torch.from_numpy(target_positions.positions).to(hidden_BTH.device)
+    rows = upload(target_positions.rows, hidden_BTH.device)
+    positions = upload(target_positions.positions, hidden_BTH.device)
     return hidden_BTH[rows, positions]

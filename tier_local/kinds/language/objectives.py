@@ -16,6 +16,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from tier_local.devices import upload
 from tier_local.kinds.language.encoding import Batch, Encoder, Example
 from tier_local.training.label_offsets import MASKED, adjust_logits
 
@@ -98,7 +99,7 @@ class NextTokenObjective:
             local = np.bincount(branches, self._shares_S[labels] * np.exp(row.label_offsets[labels]))
             ratios = (local / local.sum()) / (public / public.sum())
             offsets_V[tokens] = np.log(ratios, out=np.full(len(tokens), MASKED), where=ratios > 0)
-        return scores + torch.from_numpy(offsets_NV).to(scores.device)
+        return scores + upload(offsets_NV, scores.device)
 
 
 class ClassificationObjective(NextTokenObjective):
@@ -124,7 +125,7 @@ class ClassificationObjective(NextTokenObjective):
 
         The result is float64, so that summation order does not matter.
         """
-        return logits_NV[:, self.scored_tokens.to(logits_NV.device)].double()
+        return logits_NV[:, upload(self.scored_tokens, logits_NV.device)].double()
 
     def adjust(self, scores: Tensor, rows: Sequence[Example], positions: Sequence[int]) -> Tensor:
         """Add each row's offsets to its labels' logits."""

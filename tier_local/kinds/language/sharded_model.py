@@ -48,4 +48,4 @@ class ShardedCausalLmModel(CausalLmModel, ShardedModel[Example]):
 
     def run_dummy_pass(self) -> None:
         """Run two tokens through the decoder."""
-        self._model.hidden_states(torch.ones((1, 2), dtype=torch.long, device=self.device))
+        self._model.hidden_states(torch.ones((1, 2), dtype=torch.long))

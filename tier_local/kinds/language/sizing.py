@@ -1,52 +1,87 @@
 """The memory and the time of a causal language model's training step."""
 
 from pathlib import Path
+from typing import Any, NamedTuple
 
 from contracts.task import TaskSpec
+from contracts.task.adapter import LayerIndices
 from contracts.task.data import require_language_data
-from tier_local.models.model_size import build_empty_model, count_parameters
+from tier_local.kinds.language.model import LOGITS_CHUNK_SIZES
+from tier_local.models.blocks import resolve_block_indices
+from tier_local.models.model_size import (
+    build_empty_model,
+    count_idle_parameters,
+    count_parameters,
+    estimate_block_bytes,
+)
+from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 
-_BLOCK_WIDTHS = 40
-"""Activation memory per block and token, in multiples of the hidden size (measured on SmolLM2-135M).
-
-Half of it is freed memory that is not reused, so gradient checkpointing saves at most half.
-"""
-_EXPERT_WIDTHS = 8
-"""Further memory for each expert that a token visits: copies of its input and output."""
-_WIDTHS_PER_SQUARE = 4
-"""Further memory for every hidden_size² parameters of those experts; the same ratio as in a dense block."""
+_BYTES_PER_LOGIT = 16
+"""In float32: the logit, its log-probability, and the gradients of both."""
+_BACKWARD_SHARE = 0.4
+"""The gradients that exist at once in a block's backward pass, as a share of its activations."""
 _CORE_OPERATIONS_PER_S = 1e11
 """FLOP/s of one CPU core: SmolLM2-135M trains on 1,024 tokens in 7 to 8 s."""
 
 
-def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
-    """Estimate the worst-case cost of one training step for the base model in `folder`.
+class StepCost(NamedTuple):
+    """The cost of a training step whose examples all have `max_tokens`, without the base model's weights.
 
-    Returns:
-        Memory in bytes, excluding the model's weights, and time in CPU core-seconds.
+    Attributes:
+        memory_bytes: The peak of its tensors on a GPU, with a site's default token budget.
+        min_memory_bytes: The same with one example per pass, below which a site cannot go.
+        cpu_memory_bytes: The peak on a CPU, with the default token budget.
+        core_seconds: The time on one CPU core.
     """
-    model, training = build_empty_model(folder), spec.training
-    text, max_tokens = model.config.get_text_config(), require_language_data(spec.data).max_tokens
-    blocks, parameters = text.num_hidden_layers, count_parameters(folder)
-    # Transformers stores a block's experts as tensors of shape (experts, outputs, inputs).
-    experts = [each for name, each in model.named_parameters() if each.ndim == 3 and "conv" not in name]
-    per_token = getattr(text, "num_experts_per_tok", None) or max(map(len, experts), default=0)
-    active = sum(each[0].numel() * per_token for each in experts)
-    widths = blocks * _BLOCK_WIDTHS
-    if experts:
-        widths += blocks * per_token * _EXPERT_WIDTHS + _WIDTHS_PER_SQUARE * active // text.hidden_size**2
+
+    memory_bytes: int
+    min_memory_bytes: int
+    cpu_memory_bytes: int
+    core_seconds: float
+
+
+def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
+    """Estimate the cost of one training step from the configuration of the base model in `folder`."""
+    model, training, data = build_empty_model(folder), spec.training, require_language_data(spec.data)
+    text, parameters = model.config.get_text_config(), count_parameters(folder)
     number_bytes = 4 if spec.base_model.precision == "float32" else 2
-    records = min(training.micro_batch_size or training.batch_size, training.batch_size)
-    memory_bytes = records * max_tokens * text.hidden_size * widths * number_bytes
-    if training.gradient_checkpointing:
-        memory_bytes //= 2
+    block_bytes = estimate_block_bytes(model, data.max_tokens, number_bytes)
+    blocks = _count_trained_blocks(spec, model)
+    adapter_bytes = 4 * parameters if spec.adapter.method == "full" else spec.manifest.file_bytes
+    # Its gradient and Adam's two moments, the weights unless they are the model's, and DP-SGD's sum.
+    state_bytes = adapter_bytes * (3 + (spec.adapter.method != "full") + (spec.privacy is not None))
     if getattr(spec.adapter, "trainable_token_indices", ()):
-        # The rows with their optimizer state, and a copy of each whole matrix with its gradient.
-        memory_bytes += 4 * spec.manifest.file_bytes + 4 * number_bytes * text.vocab_size * text.hidden_size
-    if spec.adapter.method == "full":
-        # Gradients and the optimiser's two moments, in float32.
-        memory_bytes += 12 * parameters
+        # A copy of each whole matrix, with its gradient.
+        state_bytes += 4 * number_bytes * text.vocab_size * text.hidden_size
+
+    def estimate_peak(tokens: int) -> int:
+        if training.gradient_checkpointing:
+            # Only each block's input is kept, and the blocks are recomputed one at a time.
+            kept, working = blocks * text.hidden_size * number_bytes, (1 + _BACKWARD_SHARE) * block_bytes
+        else:
+            kept, working = blocks * block_bytes, _BACKWARD_SHARE * block_bytes
+        logits_bytes: int = min(tokens, LOGITS_CHUNK_SIZES["cuda"]) * text.vocab_size * _BYTES_PER_LOGIT
+        # Adam's step comes after the passes, and needs one more copy of the adapter.
+        return int(state_bytes + max(tokens * kept + max(tokens * working, logits_bytes), adapter_bytes))
+
+    rows = min(training.micro_batch_size or training.batch_size, training.batch_size)
+    length = data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
+    tokens = max(length, min(rows * length, DEFAULT_MICRO_BATCH_TOKENS))
     # Per parameter and token: 2 FLOPs in the forward pass and 4 in the backward pass.
-    idle = sum(each.numel() for each in experts) - active
-    operations = 6 * (parameters - idle) * training.batch_size * max_tokens
-    return memory_bytes, operations / _CORE_OPERATIONS_PER_S
+    operations = 6 * (parameters - count_idle_parameters(model)) * training.batch_size * data.max_tokens
+    return StepCost(
+        estimate_peak(tokens),
+        estimate_peak(length),
+        # Measured on SmolLM2-135M: freed memory that is not reused amounts to all blocks' activations, even
+        # with gradient checkpointing.
+        estimate_peak(tokens) + tokens * blocks * block_bytes,
+        operations / _CORE_OPERATIONS_PER_S,
+    )
+
+
+def _count_trained_blocks(spec: TaskSpec, model: Any) -> int:
+    """Count the blocks that the gradient passes through: from the lowest adapted one upwards."""
+    adapted: LayerIndices = getattr(spec.adapter, "layers_to_transform", "all")
+    if getattr(spec.adapter, "trainable_token_indices", ()):
+        adapted = "all"
+    return int(model.config.get_text_config().num_hidden_layers) - resolve_block_indices(model, adapted)[0]

@@ -34,7 +34,7 @@ from tier_local.kinds.language.chat_templates import split_reasoning
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.kinds.language.untrained_tokens import find_untrained_tokens
-from tier_local.models.auto_class import load_config, resolve_auto_class
+from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.model_size import (
     count_parameters,
     find_last_linear_layer,
@@ -121,12 +121,12 @@ def suggest_settings(request: DraftRequest) -> Settings:
             "a causal language model needs --model, and neither --kind nor --option: its kind follows from "
             "the columns. For any other model, pass --kind, such as --kind tabular-classification"
         )
-    resolve_auto_class(load_config(model))
+    resolve_auto_class(config := load_config(model))
     preset = select_preset(count_parameters(model))
     settings = {
         **(_fit_records(request, model) if request.files else _assume_chats(model)),
         "columns": request.columns,
-        "base_model": {"precision": preset.precision},
+        "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
         "training": {
             "learning_rate": _FROZEN_A_RATE if request.freeze_a else recommend_learning_rate(model),
             "gradient_checkpointing": preset.gradient_checkpointing,

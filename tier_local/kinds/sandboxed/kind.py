@@ -30,11 +30,13 @@ from tier_local.kinds.sample import parse_data
 from tier_local.kinds.sandboxed.channel import KindChannel
 from tier_local.plugins.store import Plugin
 from tier_local.training.adapters import AttachedAdapter
+from tier_local.training.token_budget import TokenBudget
 
 _RELATIVE_PATH = re.compile(r"(\w[\w.+\- ]{0,199}/){0,8}\w[\w.+\- ]{0,199}", re.ASCII)
 _Name = Annotated[str, Field(min_length=1, max_length=300)]
 _INDICES, _METRICS = TypeAdapter(list[StrictInt]), TypeAdapter(dict[_Name, float])
 _COLUMNS = TypeAdapter(tuple[list[_Name] | None, list[_Name], bool])
+_BYTES = TypeAdapter[int](Annotated[StrictInt, Field(ge=0, lt=1 << 42)])
 _T = TypeVar("_T")
 
 
@@ -249,8 +251,15 @@ class _SandboxedModel(ModuleModel):
         self._device, self._is_private = device, spec.privacy is not None
         self.adapter = _SandboxedWeights(channel, settings, device)
         self.calibrated_bias = self.adapter.calibrated_bias
+        # For training. The model in the sandbox divides the batches of `predict` itself.
+        self.budget = TokenBudget()
 
-    def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
+    def measure_outside_peak_bytes(self) -> int:
+        peak_bytes = self.adapter.call("measure_peak_bytes", _BYTES.validate_python)
+        # The plugin chooses the number, and further digits could spell out a record.
+        return round(peak_bytes, 2 - len(str(peak_bytes)))
+
+    def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> Tensor:
         parameters = self.adapter.parameters
 
         def select(tensors: Any, *, is_trainable: bool) -> dict[nn.Parameter, Tensor]:
@@ -277,7 +286,7 @@ class _SandboxedModel(ModuleModel):
             parameter.grad = gradient if parameter.grad is None else parameter.grad.add_(gradient)
         for parameter, values in state.items():
             parameter.copy_(values)
-        return losses_B
+        return torch.tensor(losses_B)
 
     def predict(
         self, tensors: Tensors | None, examples: Sequence[ArrayExample], *, separately: bool = False

@@ -24,7 +24,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from tier_local import wire
 from tier_local.data.records import InvalidRecordError, Record
-from tier_local.devices import configure_determinism
+from tier_local.devices import configure_determinism, measure_peak_bytes
 from tier_local.errors import InnerRoundError, explain_gpu_error, is_out_of_memory
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.module import ArrayExample, Drafter, ModuleKind, ModuleModel
@@ -135,7 +135,7 @@ class KindServer:
         losses = loaded.backward(_parse_examples(examples), weights)
         state = {name: to_numpy(each) for name, each in parameters.items() if not each.requires_grad}
         return {
-            "losses": losses,
+            "losses": losses.cpu().numpy(),
             "gradients": {
                 name: to_numpy(each.grad) for name, each in parameters.items() if each.grad is not None
             },
@@ -152,6 +152,10 @@ class KindServer:
             "outputs": [row.numpy() for _, outputs, _ in batches for row in outputs],
             "losses": torch.cat([losses for *_, losses in batches]).double().numpy(),
         }
+
+    def measure_peak_bytes(self, model: _Fields) -> int:
+        """Return this process's peak memory on the model's device."""
+        return measure_peak_bytes(self._load(model).adapter.list_trainable()[0].device)
 
     def to_state_dict(self, model: _Fields, tensors: Tensors) -> Tensors:
         """See `AttachedAdapter`."""

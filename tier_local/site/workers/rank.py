@@ -138,6 +138,7 @@ class Worker:
         strategy: Strategy,
         attn_implementation: AttnImplementation | None,
         catches_errors: bool,
+        micro_batch_tokens: int | None,
     ) -> None:
         """Load the base model in `folder` for the task whose JSON is `spec`."""
         from tier_local.training.learner import Learner
@@ -157,6 +158,7 @@ class Worker:
             self._device,
             attn_implementation,
             catches_errors=catches_errors,
+            micro_batch_tokens=micro_batch_tokens,
         )
 
     def with_adapter(self, tensors: Tensors) -> None:
@@ -170,6 +172,14 @@ class Worker:
     def pop_errors(self) -> dict[str, int]:
         """Return the errors that this rank has caught since the last call."""
         return self._learner.pop_errors()
+
+    def get_budget(self) -> object:
+        """Return this rank's token budget."""
+        return self._learner.get_budget()
+
+    def measure_peak_bytes(self) -> int:
+        """Return this rank's peak memory."""
+        return self._learner.measure_peak_bytes()
 
     def set_examples(self, method: str, examples: list[dict[str, Any]]) -> None:
         """Replace the tokenized records that one of the methods below works on."""

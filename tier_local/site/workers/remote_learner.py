@@ -18,6 +18,7 @@ from tier_local.site.workers.settings import Strategy
 from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.scoring import StratumSums
 from tier_local.training.task_model import AnyExample, ProgressCallback
+from tier_local.training.token_budget import TokenBudget
 from tier_local.training.training_state import SaveCallback, TrainingState
 
 
@@ -35,6 +36,7 @@ class RemoteLearner:
         attn_implementation: How to compute attention, or None for Transformers' choice.
         check_cancelled: Called while the model loads. May raise.
         catches_errors: See `Learner`.
+        micro_batch_tokens: See `Learner`.
     """
 
     def __init__(
@@ -47,6 +49,7 @@ class RemoteLearner:
         check_cancelled: Callable[[], None],
         *,
         catches_errors: bool = False,
+        micro_batch_tokens: int | None = None,
     ) -> None:
         self._group, self._training = group, spec.training
         self._examples: dict[str, list[AnyExample]] = {}
@@ -56,6 +59,7 @@ class RemoteLearner:
             "strategy": strategy,
             "attn_implementation": attn_implementation,
             "catches_errors": catches_errors,
+            "micro_batch_tokens": micro_batch_tokens,
         }
         group.call("load", arguments, check_cancelled)
 
@@ -70,6 +74,15 @@ class RemoteLearner:
     def pop_errors(self) -> dict[str, int]:
         """Return how often the workers have caught each error since the last call."""
         return dict(sum(map(Counter, self._group.call("pop_errors", {}, lambda: None)), Counter[str]()))
+
+    def get_budget(self) -> TokenBudget:
+        """Return the token budget of the worker that has the least room."""
+        budgets = (TokenBudget(**each) for each in self._group.call("get_budget", {}, lambda: None))
+        return min(budgets, key=lambda each: (not each.was_reduced, each.max_tokens or 0))
+
+    def measure_peak_bytes(self) -> int:
+        """Return the highest of the workers' peaks."""
+        return int(max(self._group.call("measure_peak_bytes", {}, lambda: None)))
 
     def train(
         self,

@@ -102,3 +102,19 @@ def test_fragmented_heap_is_returned_to_the_system() -> None:
     before = psutil.Process().memory_info().rss
     return_freed_memory()
     assert before - psutil.Process().memory_info().rss > 50 << 20
+
+
+def test_a_job_that_waits_for_the_gpu_obeys_the_kill_switch(
+    warm: WarmSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site, stop = warm.hospital.site_file(), warm.hospital.policy_file.with_name("STOP")
+    monkeypatch.setattr("tier_local.site.gpu_queue.may_use_gpu", lambda _: True)
+    warm.train()
+    with warm.cache.use(site), monkeypatch.context() as patch:
+        patch.setattr("tier_local.site.gpu_queue.evict_idle_models", lambda _: stop.touch())
+        assert decode_refusal_rule(run_request(site, warm.spec, "train", warm.parent)) is Rule.KILL_SWITCH
+    stop.unlink()
+    assert not warm.freed.is_set()
+    # The holder is idle now, and makes room.
+    assert not is_failure(run_request(site, warm.spec, "train", warm.parent))
+    assert warm.freed.is_set()

@@ -171,8 +171,8 @@ def test_memory_estimates_hold_for_experts(family: str, tmp_path: Path) -> None:
     weights = {each.untyped_storage().data_ptr() for each in model.parameters()}
     activation_bytes = sum(size for address, size in sizes.items() if address not in weights)
     training = {"steps": 1, "batch_size": 1, "learning_rate": 0.1, "seed": 1}
-    estimate, _ = estimate_step_cost(
+    estimate, *_ = estimate_step_cost(
         task_spec(data={"kind": "chat", "max_tokens": 32}, training=training), tmp_path
     )
-    # The estimate also allows for gradients, and for freed memory that is not reused.
+    # The estimate also allows for gradients and logits.
     assert activation_bytes < estimate < 5 * activation_bytes

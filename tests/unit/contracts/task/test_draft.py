@@ -35,8 +35,9 @@ def test_recommended_settings_follow_the_hospitals_size() -> None:
 
 
 @pytest.mark.parametrize(("tokens", "size"), [(64, 4), (512, 2), (8192, 1)])
-def test_longer_records_get_smaller_micro_batches(tokens: int, size: int) -> None:
-    assert CHAT.update({"data": {"max_tokens": tokens}}).to_spec().training.micro_batch_size == size
+def test_only_a_private_task_limits_micro_batches(tokens: int, size: int) -> None:
+    specs = (each.update({"data": {"max_tokens": tokens}}).to_spec() for each in (CHAT, PRIVATE))
+    assert [each.training.micro_batch_size for each in specs] == [None, size]
 
 
 @pytest.mark.parametrize("draft", [CHAT, PRIVATE, MOMENTUM, CHAT.update({"min_improvement": 0.0014})])

@@ -573,7 +573,7 @@ FILE_MANAGERS = {
         (r"Released\(|Permit\(|\.is_admitted ?=|\bis_admitted=", {"site/permit"}),
         (r"\bencode_(reply|failure)\b", {"messages", "site/permit"}),
         (r"publish_chunks|transport\.publish\(", {"transfers", "site/permit", "server/participants"}),
-        (r"\bLocalWork\b", {"site/permit", "site/dry_run", "personalization", "hospital/operations"}),
+        (r"\bLocalWork\b", {"site/permit", "site/doctor", "personalization", "hospital/operations"}),
         (r"\bInventory\b", {"site/permit", "runners/hospital_checks", "hospital/operations"}),
     ],
 )

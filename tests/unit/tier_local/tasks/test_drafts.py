@@ -16,7 +16,7 @@ from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.language.sizing import estimate_step_cost
+from tier_local.kinds.language.sizing import StepCost, estimate_step_cost
 from tier_local.models.model_size import count_parameters, recommend_learning_rate, select_preset
 from tier_local.tasks.task import Task
 
@@ -160,19 +160,22 @@ def test_only_a_small_llama_gets_a_higher_learning_rate(tmp_path: Path) -> None:
     assert for_llama > recommend_learning_rate(tmp_path) == select_preset(10**9).learning_rate
 
 
-def test_long_records_get_a_micro_batch_size_of_one(tmp_path: Path) -> None:
+def test_a_draft_leaves_micro_batches_to_the_sites(tmp_path: Path) -> None:
     spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
-    assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, 2)
+    assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, None)
 
 
 def test_step_memory_is_estimated_in_advance(tmp_path: Path) -> None:
     spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
 
-    def estimate_memory(**training: Any) -> tuple[int, float]:
+    def estimate(**training: Any) -> StepCost:
         changed = spec.training.model_copy(update=training)
         return estimate_step_cost(spec.model_copy(update={"training": changed}), tmp_path / "model")
 
-    memory_bytes, core_s = estimate_memory()
-    assert estimate_memory(micro_batch_size=1) == (memory_bytes / 2, core_s)
-    assert estimate_memory(batch_size=2 * spec.training.batch_size) == (memory_bytes, 2 * core_s)
-    assert estimate_memory(gradient_checkpointing=True)[0] < memory_bytes
+    cost = estimate()
+    assert cost.min_memory_bytes < cost.memory_bytes < cost.cpu_memory_bytes
+    assert estimate(micro_batch_size=1).memory_bytes == cost.min_memory_bytes
+    assert estimate(batch_size=2 * spec.training.batch_size) == cost._replace(
+        core_seconds=2 * cost.core_seconds
+    )
+    assert estimate(gradient_checkpointing=True).memory_bytes < cost.memory_bytes

@@ -13,7 +13,7 @@ from contracts.task.data import ChatData, ChoicesData, ExampleRecord, example_pa
 from tests.support.chat_tokenizer import CHATML, COMPLETION_DEPENDENT_PREFIX, NO_SYSTEM, make_tokenizer
 from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError, PolicyRefusalError
-from tier_local.kinds.language.encoding import PAD, Batch, Encoder, Example, batches_by_length
+from tier_local.kinds.language.encoding import PAD, Batch, Encoder, Example, batches_by_length, sort_by_length
 from tier_local.kinds.language.objectives import build_objective
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.rules import Rule
@@ -261,7 +261,7 @@ def test_batches_by_length_hold_every_example_once_with_little_padding() -> None
 
 def test_the_rows_of_one_record_stay_neighbours_in_the_batches() -> None:
     rows = [example(length) for length in (5, 7, 2, 3, 6, 6)]
-    assert [indices for indices, _ in batches_by_length(rows, 20, group=2)] == [[2, 3, 4], [5, 0], [1]]
+    assert sort_by_length(rows, group=2) == ([2, 3, 4, 5, 0, 1], [3, 3, 6, 6, 7, 7])
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,260 @@
+"""Measures a training step's GPU memory and host synchronisations, on the simulated GPU.
+
+Large models run without arithmetic. The bytes are those of live tensors, without CUDA's context or
+fragmentation. The functions that start with `measure_` need a process with the simulated GPU.
+"""
+
+import contextlib
+import gc
+import json
+import tempfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+import torch
+
+from contracts.adapter.manifest import Manifest
+from contracts.task import TaskSpec
+from tests.bench._rows import Row
+from tests.bench._size import TINY
+from tests.support import simulated_cuda
+from tests.support.devices import make_hospital
+from tests.support.local_policies import approve_if_open
+from tests.support.one_hospital import CHAT, make_task, run_request
+from tests.support.replies import decode_success
+from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
+from tests.support.task_specs import changed, task_spec
+from tier_local.kinds import load_kind
+from tier_local.kinds.language.encoding import Example
+from tier_local.models.language_model import load_model
+from tier_local.models.tokenizer import load_tokenizer
+from tier_local.site.doctor import check_task
+from tier_local.training.learner import Learner
+
+_GPU = torch.device("cuda:0")
+_PROMPT_TOKENS, _SHARED_TOKENS = 64, 35
+_TRL_MICRO_BATCH_SIZE = 4
+"""Twice as many rows as a site takes by default, so TRL has half as many passes to synchronise."""
+_LLAMA_1B = LLAMA_8B | {"hidden_size": 2048, "intermediate_size": 8192, "num_hidden_layers": 16}
+_SMOL_135M = {
+    "vocab_size": 49_152,
+    "hidden_size": 576,
+    "intermediate_size": 1536,
+    "num_hidden_layers": 30,
+    "num_attention_heads": 9,
+    "num_key_value_heads": 3,
+}
+
+
+@dataclass(frozen=True)
+class Step:
+    """A task with LoRA on a Llama of some shape, whose records all have `tokens`."""
+
+    description: str
+    shape: Mapping[str, int]
+    precision: str
+    tokens: int
+    batch_size: int
+    gradient_checkpointing: bool
+    lora: Mapping[str, Any] = field(default_factory=lambda: {"rank": 16})
+
+    def build_spec(self) -> TaskSpec:
+        """Return the task, with a placeholder for its manifest."""
+        return task_spec(
+            base_model=task_spec().base_model.model_dump(mode="json") | {"precision": self.precision},
+            adapter={"method": "lora", "alpha": 32, **self.lora},
+            data=CHAT | {"max_tokens": self.tokens},
+            training={
+                "steps": 2,
+                "batch_size": self.batch_size,
+                "learning_rate": 2e-4,
+                "gradient_checkpointing": self.gradient_checkpointing,
+                "seed": 1,
+            },
+        )
+
+    def build_examples(self) -> list[Example]:
+        """Return the examples of two steps. They start alike, as with a chat template."""
+        rows = np.random.default_rng(0).integers(1, 250, (2 * self.batch_size, self.tokens), np.int32)
+        rows[:, :_SHARED_TOKENS] = rows[0, :_SHARED_TOKENS]
+        return [Example(row, np.arange(self.tokens) >= _PROMPT_TOKENS, 0) for row in rows]
+
+
+@dataclass(frozen=True)
+class StepResult:
+    """The predicted and the measured bytes, each for the weights and for the rest, and a step's syncs."""
+
+    estimate: tuple[float, float]
+    peak: tuple[int, int]
+    syncs: int
+
+
+_EXAMPLE = Step(
+    "Llama 3.1 8B's shape in nf4, as in examples/flowertune-medical",
+    LLAMA_8B | ({"num_hidden_layers": 2} if TINY else {}),
+    "nf4",
+    512,
+    16,
+    True,
+    {"rank": 32, "target_modules": ["q_proj", "v_proj"]},
+)
+_OTHER_STEPS = {
+    "8b_long": Step("the same shape in bfloat16, 4,096 tokens", LLAMA_8B, "bfloat16", 4096, 2, True),
+    "1b": Step("a 1B shape in bfloat16, no checkpointing", _LLAMA_1B, "bfloat16", 1024, 2, False),
+    "135m": Step("SmolLM2-135M's shape in float32, no checkpointing", _SMOL_135M, "float32", 256, 8, False),
+}
+
+
+def rows() -> Iterator[Row]:
+    """Yield the rows `gpu.estimate_vs_peak`, `gpu.syncs_vs_trl` and `gpu.round_vs_doctor_peak`."""
+    example = simulated_cuda.run(measure_step, _EXAMPLE)
+    yield _compare_estimate("gpu.estimate_vs_peak", _EXAMPLE, example)
+    trl_syncs = simulated_cuda.run(measure_trl_syncs, _EXAMPLE)
+    how = f"host synchronisations in a step of the 8B example, {example.syncs}, ÷ SFTTrainer's, {trl_syncs}"
+    yield Row.at_most("gpu.syncs_vs_trl", example.syncs / trl_syncs, "ratio", 1, how)
+    doctor_bytes, round_bytes = simulated_cuda.run(measure_doctor_and_round)
+    how = (
+        f"peak of a tiny model's round and vote on records of mixed lengths, {round_bytes / 1e6:.1f} MB, "
+        f"÷ that of the doctor's trial, {doctor_bytes / 1e6:.1f} MB"
+    )
+    yield Row.at_most("gpu.round_vs_doctor_peak", round_bytes / doctor_bytes, "ratio", 1.1, how)
+    for name, step in ({} if TINY else _OTHER_STEPS).items():
+        yield _compare_estimate(f"gpu.estimate_vs_peak.{name}", step, simulated_cuda.run(measure_step, step))
+
+
+def measure_step(step: Step) -> StepResult:
+    """Train two steps with the built-in learner, and count the second one's synchronisations."""
+    spec, syncs = step.build_spec(), {}
+    gc.collect()
+    before_bytes = torch.cuda.memory_allocated()
+
+    def on_progress(done: int, _total: int) -> None:
+        if done not in syncs:
+            syncs[done] = simulated_cuda.take_counts().syncs.total()
+
+    with _hollow_model(step) as folder:
+        # The trial of packing needs real values.
+        with without_arithmetic(), patch("tier_local.models.packing.supports_packing", return_value=True):
+            learner = Learner(kind := load_kind(spec.data, folder), spec, 1, _GPU)
+            parameters = learner.model.adapter.parameters
+            parent = {name: np.zeros(each.shape, np.float32) for name, each in parameters.items()}
+            gc.collect()
+            weight_bytes = torch.cuda.memory_allocated() - sum(each.nbytes for each in parameters.values())
+            torch.cuda.reset_peak_memory_stats()
+            learner.train(parent, step.build_examples(), "seed", 1, on_progress)
+        cost = kind.estimate_cost(
+            changed(spec, manifest=Manifest.from_tensors(parent).model_dump(mode="json"))
+        )
+    peak = weight_bytes - before_bytes, torch.cuda.max_memory_allocated() - weight_bytes
+    return StepResult((cost["weight_bytes"], cost["step_memory_bytes"]), peak, syncs[2])
+
+
+def measure_trl_syncs(step: Step) -> int:
+    """Return the synchronisations in the second step of TRL's `SFTTrainer`, on the same examples."""
+    import datasets
+    import peft
+    import transformers
+    import trl
+    from trl.kernels import chunked_logprob
+
+    syncs = []
+
+    class Counter(transformers.TrainerCallback):
+        def on_step_end(self, *_: object, **__: object) -> None:
+            syncs.append(simulated_cuda.take_counts().syncs.total())
+
+    def in_place(tile: torch.Tensor, *_: object, **__: object) -> torch.Tensor:
+        return tile.neg_()
+
+    with (
+        _hollow_model(step) as folder,
+        without_arithmetic(),
+        # On a GPU these are Triton kernels, which work in place and do not make the host wait.
+        patch.multiple(chunked_logprob, _forward_tile=in_place, _backward_tile=in_place),
+        contextlib.redirect_stdout(None),
+    ):
+        config = trl.SFTConfig(
+            output_dir=str(folder / "out"),
+            max_steps=2,
+            per_device_train_batch_size=_TRL_MICRO_BATCH_SIZE,
+            gradient_accumulation_steps=step.batch_size // _TRL_MICRO_BATCH_SIZE,
+            max_length=None,
+            dataset_kwargs={"skip_prepare_dataset": True},
+            save_strategy="no",
+            report_to="none",
+            disable_tqdm=True,
+        )
+        lora = peft.LoraConfig(
+            task_type="CAUSAL_LM", r=step.lora["rank"], target_modules=step.lora["target_modules"]
+        )
+        tokenizer = load_tokenizer(folder)
+        tokenizer.pad_token = tokenizer.eos_token
+        trl.SFTTrainer(
+            model=peft.get_peft_model(load_model(folder, step.precision, _GPU), lora),
+            args=config,
+            train_dataset=datasets.Dataset.from_list([each.to_json() for each in step.build_examples()]),
+            processing_class=tokenizer,
+            callbacks=[Counter],
+        ).train()
+    return syncs[1]
+
+
+def measure_doctor_and_round() -> tuple[int, int]:
+    """Return the peak bytes of the doctor's trial, and of a round and a vote on the same records.
+
+    The long records come last. The longest one fills only half of a micro-batch, and the others all of it.
+    """
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        training = {"steps": 4, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
+        spec = changed(make_task(folder, "builtin"), data=CHAT | {"max_tokens": 600}, training=training)
+        site, random = make_hospital(folder, "cuda").site_file(), np.random.default_rng(0)
+        texts = ("".join(random.choice(list("abcdef"), each)) for each in [12] * 25 + [490] * 6 + [520])
+        turns = (
+            [{"role": "user", "content": each[:8]}, {"role": "assistant", "content": each[8:]}]
+            for each in texts
+        )
+        lines = "".join(json.dumps({"messages": each}) + "\n" for each in turns)
+        for file in ("train.jsonl", "heldout.jsonl"):
+            (site.data_folder / file).write_text(lines)
+        approve_if_open(site.policy_file, spec)
+        peaks: list[int] = []
+        with _track_peak(peaks):
+            *_, trial = check_task(site, spec)
+        if (trial.name, trial.state) != ("trial round", "ok"):
+            raise RuntimeError(trial.detail)
+        with _track_peak(peaks):
+            for kind in ("train", "evaluate"):
+                decode_success(
+                    run_request(site, spec, kind, (folder / "task/adapter.safetensors").read_bytes())
+                )
+    return peaks[0], peaks[1]
+
+
+@contextlib.contextmanager
+def _track_peak(peaks: list[int]) -> Iterator[None]:
+    gc.collect()
+    torch.cuda.reset_peak_memory_stats()
+    before_bytes = torch.cuda.memory_allocated()
+    yield
+    peaks.append(torch.cuda.max_memory_allocated() - before_bytes)
+
+
+@contextlib.contextmanager
+def _hollow_model(step: Step) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory() as name:
+        write_hollow_llama(Path(name), step.shape)
+        yield Path(name)
+
+
+def _compare_estimate(name: str, step: Step, result: StepResult) -> Row:
+    estimate, peak = (
+        " + ".join(f"{part / 1e9:.2f}" for part in each) for each in (result.estimate, result.peak)
+    )
+    ratio = sum(result.estimate) / sum(result.peak)
+    how = f"{step.description}: weights + step, estimated {estimate} GB ÷ measured {peak} GB; at least 0.9"
+    return Row(name, round(ratio, 4), "ratio", 1.4, 0.9 <= ratio <= 1.4, how)
