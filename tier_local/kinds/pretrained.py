@@ -70,6 +70,8 @@ def save_encoder(
     config = model.peft_config["default"]
     config.base_model_name_or_path, config.revision = options.base, options.revision
     model.save_pretrained(folder, save_embedding_layers=False)
+    # PEFT writes a card of its own, but only a checked export may have one.
+    (folder / "README.md").unlink(missing_ok=True)
     arguments = _describe_base(model.config.id2label)
     return format_transformers_usage(auto_class, options, call, **arguments, ignore_mismatched_sizes=True)
 
