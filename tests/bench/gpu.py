@@ -5,10 +5,11 @@ Parts that need a device use the simulated one, through `simulated_cuda.run`.
 
 from collections.abc import Callable, Iterable, Iterator
 
-from tests.bench import _vote_preparation
+from tests.bench import _gpu_memory, _vote_preparation
 from tests.bench._rows import Row
 
 PARTS: dict[str, Callable[[], Iterable[Row]]] = {
+    "memory": _gpu_memory.rows,
     "vote_preparation": _vote_preparation.rows,
 }
 
