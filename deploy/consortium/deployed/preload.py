@@ -44,10 +44,7 @@ _SERVICES = (
     "tier_local.nvflare.executor",
     "tier_local.nvflare.job_process",
 )
-_TRAINING = (
-    "tier_local.training.learner",
-    "tier_local.kinds.language.kind",
-)
+_TRAINING = ("tier_local.training.learner",)
 
 
 def list_modules(*, trains: bool) -> tuple[str, ...]:
