@@ -15,6 +15,8 @@ from tier_local.kinds.module import Classifier as Classifier
 from tier_local.kinds.module import DraftDefaults as DraftDefaults
 from tier_local.kinds.module import Fields as Fields
 from tier_local.kinds.module import ModuleKind as ModuleKind
+from tier_local.kinds.script import ScriptImages as ScriptImages
+from tier_local.kinds.script import ScriptTable as ScriptTable
 from tier_local.models.language_model import load_model as load_model
 from tier_local.models.tokenizer import load_tokenizer as load_tokenizer
 from tier_local.plugins.context import TrainerError as TrainerError

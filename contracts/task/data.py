@@ -26,6 +26,10 @@ KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63
 _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 StratumWeights = Literal["equal", "examples"]
 LabelShares = dict[ShortName, Annotated[float, Field(ge=1e-9, le=1)]]
+ColumnType = Literal["integer", "number", "boolean", "list"]
+TrainerRole = Literal[
+    "messages", "prompt", "completion", "context", "options", "input", "history", "system", "labels", "note"
+]
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
 
@@ -33,20 +37,22 @@ LANGUAGE_KINDS = ("chat", "choices", "text")
 class _Data(SpecModel):
     """Options shared by all task kinds.
 
-    Every data section also has ``labels``, ``columns``, ``template`` and ``max_tokens``, which are None or
-    empty where they do not apply.
+    Every data section also has ``labels``, ``columns``, ``template``, ``max_tokens`` and ``trainer_roles``,
+    which are None or empty where they do not apply.
 
     Attributes:
         stratum_weights: The mix of labels or strata for which the shared model is trained: ``equal``, that of
             the sites' ``examples``, or each label's share. See ADR 0103.
         min_stratum_records: A loss that weighs strata equally ignores one with fewer records.
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
+        trainer_types: The type in which a plugin's trainer gets a column, even if a site stores it as text.
     """
 
     kind: str
     stratum_weights: StratumWeights | LabelShares = "equal"
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
     max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+    trainer_types: dict[ShortName, ColumnType] = Field(default={}, max_length=2001)
     layout_keys: ClassVar[tuple[str, ...]] = ()
     """The keys in which two tasks must agree to exchange adapters."""
 
@@ -84,16 +90,20 @@ class _LanguageData(_Data):
         max_tokens: The most tokens that the model sees at once.
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
             of the completion (``chat``). ``split`` learns all of a note or conversation, in windows.
+        trainer_roles: The columns that a plugin's trainer gets instead of messages, each with its role.
     """
 
     template: Literal["model", "plain"] = "model"
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut", "split"] = "skip"
+    trainer_roles: dict[ShortName, TrainerRole] = Field(default={}, max_length=64)
     columns: ClassVar[tuple[str, ...]] = ()
 
     def _describe_records(self) -> list[tuple[str, str]]:
         rows = [] if self.system is None else [("System text", quote(self.system))]
+        if self.trainer_roles:
+            rows.append(("Trainer reads", ", ".join(sorted(set(self.trainer_roles.values())))))
         too_long = {"skip": "left out", "cut": "truncated", "split": "read whole, in windows"}[self.too_long]
         return [*rows, ("Records", f"up to {self.max_tokens} tokens each; longer ones are {too_long}")]
 
@@ -215,6 +225,7 @@ class ModuleData(_Data):
     options: dict[ShortName, JsonValue] = Field(default_factory=dict)
     template: ClassVar[None] = None
     max_tokens: ClassVar[None] = None
+    trainer_roles: ClassVar[None] = None
     # The same shapes can stand for other columns, scales or labels.
     layout_keys = ("kind", "inputs", "target", "labels", "options")
 

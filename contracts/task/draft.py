@@ -79,7 +79,7 @@ _COMMENTS = {
     "min_improvement": "the task stops early once its rounds lower the loss by fewer nats than this",
     "privacy.epsilon": "of the whole task; the noise follows from it",
 }
-_INLINE_TABLES = ("data.stratum_weights",)
+_INLINE_TABLES = ("data.stratum_weights", "data.trainer_roles", "data.trainer_types")
 _ORDER = ("name", "purpose", "model", "rounds", "hospital_size", "columns", "data", "adapter", "training")
 
 

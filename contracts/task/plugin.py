@@ -30,17 +30,19 @@ MAX_PLUGIN_BYTES = 16 << 20
 """Limits the wheel, and also its unpacked files."""
 LOCK_FILE = "requirements.lock"
 """In a plugin's project, and in its wheel's `.dist-info` folder."""
-Interface = Literal["function", "nvflare_script", "flock_model"]
+Interface = Literal["function", "script", "flock_model"]
 
 _KINDS_GROUP = "collegium.kinds"
 _TRAINER_GROUPS: Mapping[str, Interface] = {
     "collegium.trainers": "function",
-    "collegium.nvflare_scripts": "nvflare_script",
+    "collegium.scripts": "script",
+    # The earlier name. A wheel's digest is part of its task, so its entry points cannot be renamed.
+    "collegium.nvflare_scripts": "script",
     "collegium.flock_models": "flock_model",
 }
 _MAX_FILES = 1000
 _PATH = re.compile(r"(\w[\w.+\-]{0,199}/){0,16}\w[\w.+\-]{0,199}", re.ASCII)
-_TARGET = re.compile(r"\w+(\.\w+)*(:\w+(\.\w+)*)?", re.ASCII)
+_TARGET = re.compile(r"\w[\w\-]*(\.\w[\w\-]*)*(:\w+(\.\w+)*)?", re.ASCII)
 _NOT_FROM_AN_INDEX = re.compile(r"[@/\\]|===|\.(whl|zip|tar|t[bglx]z)\b", re.IGNORECASE)
 """Matches a requirement that pip would take for a URL or a path, and might build."""
 _LOCK_LINE = re.compile(r"([a-z0-9][a-z0-9\-]*)==([\w.!+]+)((?: +--hash=sha256:[0-9a-f]{64})+)", re.ASCII)
@@ -215,7 +217,7 @@ def _parse_entry_points(files: Mapping[str, bytes]) -> tuple[dict[str, str], dic
             raise ValueError(f"{group} is not one of {_KINDS_GROUP}, {', '.join(_TRAINER_GROUPS)}")
         for name, target in groups.items(group):
             TypeAdapter(KindName).validate_python(name)
-            _check_target(target, files, is_script=_TRAINER_GROUPS.get(group) == "nvflare_script")
+            _check_target(target, files, is_script=_TRAINER_GROUPS.get(group) == "script")
             if is_builtin_kind(name) if group == _KINDS_GROUP else name in (BUILTIN_TRAINER, *trainers):
                 raise ValueError(f"the name {name} is taken")
             if group == _KINDS_GROUP:

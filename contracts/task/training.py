@@ -16,7 +16,10 @@ BUILTIN_TRAINER = "builtin"
 MIN_MASKING_SITES = 3
 """With two sites, each could subtract its own update from the sum."""
 PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
-PLACEHOLDERS = ("records", "examples", "model", "scratch", "steps", "batch_size", "learning_rate", "seed")
+PLACEHOLDERS = (
+    *("records", "valid", "examples", "model", "scratch"),
+    *("steps", "batch_size", "learning_rate", "seed"),
+)
 PeerWorkflow = Literal["cyclic", "swarm"]
 """The workflows in which a hospital sees another one's update."""
 _MIN_LR_RATIO = 0.1
@@ -72,6 +75,7 @@ class Training(SpecModel):
     Attributes:
         trainer: ``builtin``, or the name of a trainer in the task's plugin.
         trainer_args: That trainer's arguments, which may contain placeholders such as ``{records}``.
+        trainer_key_prefix: Precedes the name of each tensor that this trainer gets, such as ``model.``.
         workflow: How a network combines its sites' work. With ``fedavg`` its server averages. With ``cyclic``
             the sites train one after the other. With ``swarm`` they take turns at averaging.
         secure_aggregation: Mask the sites' updates and votes, so that the network's server sees only their
@@ -90,6 +94,9 @@ class Training(SpecModel):
 
     trainer: TrainerName = BUILTIN_TRAINER
     trainer_args: Annotated[tuple[TrainerArgument, ...], Field(max_length=64)] = ()
+    trainer_key_prefix: Annotated[str, StringConstraints(pattern=r"^([A-Za-z0-9_]+\.)*$", max_length=200)] = (
+        ""
+    )
     workflow: Literal["fedavg", PeerWorkflow] = "fedavg"
     secure_aggregation: bool = False
     steps: Steps

@@ -30,7 +30,7 @@ def make_wheel(
 
 
 def make_script_wheel(code: str, requires: Sequence[str] = ()) -> bytes:
-    return lock_wheel(make_wheel(code, "collegium.nvflare_scripts", "own_code", requires))
+    return lock_wheel(make_wheel(code, "collegium.scripts", "own_code", requires))
 
 
 def make_kind_wheel(code: str) -> bytes:

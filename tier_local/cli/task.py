@@ -81,6 +81,15 @@ def draft(
         Path | None, typer.Option(help="A wheel or project with --kind or --trainer. It is installed.")
     ] = None,
     trainer: Annotated[str, typer.Option(help="The name of the plugin's trainer.")] = "builtin",
+    script: Annotated[
+        Path | None,
+        typer.Option(
+            help="A script for NVFlare, FLock or Flower that trains instead. Its folder is packaged."
+        ),
+    ] = None,
+    script_args: Annotated[
+        str, typer.Option(help="The arguments of --script or --trainer, such as '--data={records}'.")
+    ] = "",
     model_cache: CacheOption = DEFAULT_CACHE,
 ) -> CommandResult:
     """Write a task whose settings suit a model and a sample of data. It remembers the columns.
@@ -111,6 +120,8 @@ def draft(
         flockit=flockit,
         plugin=plugin,
         trainer=trainer,
+        script=script,
+        script_args=script_args,
         model_cache=model_cache,
         warn=print_status,
         columns=parse_assignments(column, "--column"),

@@ -2,8 +2,8 @@
 
 A line is `{"text": …, "label": …}` in a classification task. In a chat task it is `{"messages": [{"role": …,
 "content": …}, …]}`, plus `stratum` if the task has strata. In a text task it is `{"text": …}`. In other kinds
-of task it is `{"fields": {COLUMN: …, …}}`. Any line may have a `patient`. `collegium check`
-converts other formats to these.
+of task it is `{"fields": {COLUMN: …, …}}`. Any line may have a `patient`, and `trainer_columns` if the task
+has `trainer_roles`. `collegium check` converts other formats to these.
 
 Errors name the file, the line and the problem. They never quote a record, because they end up in logs.
 """
@@ -64,12 +64,14 @@ class Record:
         stratum: Index of the record's stratum, which in a classification task is its label.
         patient: The keyed hash of the patient's identifier, if the site has registered one.
         fields: In a task without a causal language model, the values by column, instead of `messages`.
+        trainer_columns: The cells from which the messages were made, as a JSON object, for a trainer.
     """
 
     messages: tuple[Message, ...]
     stratum: int
     patient: bytes | None = None
     fields: Mapping[str, Any] | None = None
+    trainer_columns: str | None = None
 
     @cached_property
     def identity(self) -> str:
@@ -97,6 +99,8 @@ class _Line(_Part):
     """A stored record. There is one subclass for each `RecordFormat`."""
 
     patient: Annotated[StrictStr, Field(pattern="^[0-9a-f]{32}$")] | None = None
+    # As text, so that `parse_record` cannot take a column's name for a key of the line.
+    trainer_columns: StrictStr | None = None
 
     @property
     def patient_hash(self) -> bytes | None:
@@ -144,7 +148,8 @@ class _TextLine(_Line):
         return 0
 
     def to_record(self, stratum: int) -> Record:
-        return Record((Message(role="user", content=self.text),), stratum, self.patient_hash)
+        message = Message(role="user", content=self.text)
+        return Record((message,), stratum, self.patient_hash, trainer_columns=self.trainer_columns)
 
     @staticmethod
     def export(record: Record, data: Data) -> dict[str, Any]:
@@ -185,7 +190,7 @@ class _ChatLine(_Line):
         return strata[self.stratum]
 
     def to_record(self, stratum: int) -> Record:
-        return Record(self.messages, stratum, self.patient_hash)
+        return Record(self.messages, stratum, self.patient_hash, trainer_columns=self.trainer_columns)
 
     @staticmethod
     def export(record: Record, data: Data) -> dict[str, Any]:
@@ -271,7 +276,7 @@ def parse_record(line: bytes) -> Record:
 
 
 def export_record(record: Record, data: Data) -> dict[str, Any]:
-    """Return a record as a plugin sees it: without its patient, or columns that the task does not name."""
+    """Return a record as it is stored, but without its patient, or columns that the task does not name."""
     return _LINE_TYPES[data.tags.record_format].export(record, data)
 
 

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
-from contracts.task.defaults import Settings
+from contracts.task.defaults import Settings, get_setting
 from tier_local.data.layout import Layout
 from tier_local.data.records import InvalidRecordError, Message, Record
 from tier_local.data.row_files import RowFile
@@ -177,6 +177,11 @@ class DraftRequest:
     warn: Callable[[str], None]
     is_private: bool = False
     one_row_per_person: bool = False
+
+    @property
+    def has_own_trainer(self) -> bool:
+        """Whether a plugin's trainer will read the records, and expects the columns of the files."""
+        return bool(get_setting(self.settings, "training.trainer"))
 
 
 @dataclass(frozen=True)

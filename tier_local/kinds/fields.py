@@ -88,7 +88,9 @@ class FieldLayout(Layout):
     def _select(self, row: Row) -> Row:
         try:
             source, target = row.require_fields(), self.data.target
-            fields = {role: _to_json(get_nested(source, name)) for role, (name,) in self.columns.items()}
+            fields = {
+                role: convert_to_json(get_nested(source, name)) for role, (name,) in self.columns.items()
+            }
             if self.data.labels and target in fields:
                 fields[target] = match_label(parse_category(target, fields[target]), self.data.labels)
             if "patient" in fields:
@@ -98,19 +100,19 @@ class FieldLayout(Layout):
         return Row(row.number, fields)
 
 
-def _to_json(value: Any) -> Any:
+def convert_to_json(value: Any) -> Any:
     """Convert a cell to JSON data: a file to base64, a date to text, and anything empty to None."""
     match value:
         case InvalidRecordError():
             raise value
         case BinaryText() if "\0" in value:
-            return _to_json(value.encode(errors="surrogateescape"))
+            return convert_to_json(value.encode(errors="surrogateescape"))
         case bytes():
             return base64.b64encode(value).decode()
         case list():
-            return list(map(_to_json, value))
+            return list(map(convert_to_json, value))
         case dict():
-            return {name: _to_json(part) for name, part in value.items()}
+            return {name: convert_to_json(part) for name, part in value.items()}
         case _ if not has_value(value):
             return None
         case Decimal():

@@ -26,6 +26,7 @@ from tier_local.data.identifier_columns import (
 )
 from tier_local.data.layout import Header
 from tier_local.data.records import InvalidRecordError
+from tier_local.data.trainer_columns import infer_column_types
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import DraftRequest
 from tier_local.kinds.features import round_shares
@@ -77,6 +78,9 @@ class Sample:
             self._leave_out(find_identifying_columns(cells, constant), request.warn)
         if has_labels:
             self.section |= _select_labels(self._labels, self.section["target"])
+        if request.has_own_trainer:
+            columns = parse_data(self.section).columns
+            self.section["trainer_types"] = infer_column_types(request.files[0], columns)
 
     def calibrate(self, derive: Callable[[Sequence[Mapping[str, Any]]], Mapping[str, Any]]) -> dict[str, Any]:
         """Let a kind derive its options from the rows, in which any identifier that the user chose is None.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -42,7 +42,7 @@ class TrainingContext:
         threads: The number of CPU threads, to which PyTorch is already set.
         device: The only device that the trainer can see.
         attn_implementation: The hospital's choice; None leaves it to Transformers.
-        folder: The working directory, which alone is writable. It is deleted afterwards.
+        folder: The working directory, which alone is writable. It is deleted after the round.
     """
 
     task: Mapping[str, Any]
@@ -67,3 +67,12 @@ class TrainingContext:
         from contracts.task import TaskSpec
 
         return TaskSpec.parse(json.dumps(self.task).encode())
+
+
+def find_key_prefix(names: Collection[str], expected: Collection[str]) -> str:
+    """Return the shortest prefix, such as `model.`, without which all names are expected; else nothing."""
+    parts, known = next(iter(names), "").split("."), set(expected)
+    for prefix in ("".join(f"{each}." for each in parts[:length]) for length in range(len(parts))):
+        if all(name.startswith(prefix) and name.removeprefix(prefix) in known for name in names):
+            return prefix
+    return ""

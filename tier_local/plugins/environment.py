@@ -79,7 +79,7 @@ class Environment:
         if lock:
             progress(f"installing {', '.join(f'{each.name}=={each.version}' for each in lock)}")
             self._install(lock)
-        own, shared = _list_packages([str(self.site_packages)]), _list_collegium_packages()
+        own, shared = _list_packages([str(self.site_packages)]), list_collegium_packages()
         needed = list(_select_applicable(requirements, extra=""))
         for package in own.values():
             needed += _select_applicable(map(Requirement, package.requires or ()), extra="")
@@ -129,7 +129,7 @@ def resolve_lock(requirements: Sequence[Requirement]) -> list[LockedPackage]:
     with tempfile.TemporaryDirectory() as name:
         environment = Environment(scratch := Path(name))
         venv.create(scratch, symlinks=True)
-        environment.link(_list_collegium_packages().values())
+        environment.link(list_collegium_packages().values())
         wheels = _plan_install(wanted, scratch, f"--python={environment.python}")
         compiled = ["==".join(pin) for pin, (url, _) in wheels.items() if not url.endswith("-none-any.whl")]
         hashes = {pin: {digest} for pin, (_, digest) in wheels.items()}
@@ -207,7 +207,7 @@ def _list_packages(path: list[str]) -> dict[str, Distribution]:
     return {canonicalize_name(each.name): each for each in reversed(list(distributions(path=path)))}
 
 
-def _list_collegium_packages() -> dict[str, Distribution]:
+def list_collegium_packages() -> dict[str, Distribution]:
     """Return what every hospital has installed. Whatever else this machine has must be locked."""
     return _find_closure([Requirement("collegium[hospital]")], _list_packages(site.getsitepackages()))
 

@@ -52,6 +52,11 @@ class Plugin:
         return self.folder / "code"
 
     @property
+    def wheel_file(self) -> Path:
+        """The wheel, as it was installed."""
+        return self.folder / _WHEEL_FILE
+
+    @property
     def environment(self) -> Environment:
         """The plugin's virtual environment."""
         return Environment(self.folder / "environment")
@@ -137,7 +142,7 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
             return open_plugin(wheel.digest, cache)
         shutil.rmtree(plugin.folder, ignore_errors=True)
         write_files(wheel, plugin.code_folder)
-        (plugin.folder / _WHEEL_FILE).write_bytes(data)
+        plugin.wheel_file.write_bytes(data)
         # A file of this name keeps Python from caching bytecode, which the digest would not cover.
         for name in wheel.files:
             (plugin.code_folder / name).with_name(_BYTECODE_FOLDER).touch()

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind
-from tier_local.messages import JobHeader, Train
+from tier_local.messages import JobHeader, Request, Train
+from tier_local.plugins.trainers import TrainerProcess
 from tier_local.privacy.keys import SessionKey
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.gpu_queue import GpuLease
@@ -52,6 +53,8 @@ class SiteCache:
     """Files on disk that hold no records. They outlast the idle timeout."""
     batches: dict[Path, tuple[Dataset, Iterator[Sequence[int]]]] = field(default_factory=dict)
     """For each site's data folder, the examples and remaining batches of a round with gradient averaging."""
+    trainers: dict[Path, tuple[Request, TrainerProcess]] = field(default_factory=dict)
+    """For each site's data folder, its last request, and the plugin's trainer that waits for the next."""
     pending: dict[str, tuple[Permit, PendingResult]] = field(default_factory=dict)
     """For each site, its last result under secure aggregation. It outlasts the idle timeout."""
     swarm_keys: dict[str, tuple[JobHeader, SessionKey]] = field(default_factory=dict)
@@ -86,6 +89,7 @@ class SiteCache:
         self.records, self.batches = RecordCache(), {}
         self.kind = None
         self.drop_learner()
+        self.drop_trainers()
         if was_loaded:
             return_freed_memory()
         self.gpu_lease.close()
@@ -95,6 +99,11 @@ class SiteCache:
         if self.workers is not None:
             self.workers.close()
         self.learner = self.workers = None
+
+    def drop_trainers(self) -> None:
+        """End the plugin's trainers that wait for an inner round, and delete their copies of the records."""
+        while self.trainers:
+            self.trainers.popitem()[1][1].close()
 
     def close(self) -> None:
         """Free the model and records now, or when a running request ends. Any thread may call this."""

@@ -158,6 +158,8 @@ class _Handlers:
         permit = self.permit
         progress = ProgressReporter(permit, self.on_progress)
         adapters = self._load_adapters(request)
+        # A round that was cut short has left its trainer waiting.
+        self.cache.drop_trainers()
         model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
         assert model.learner is not None
         # Training is over. A private task keeps its updates, to replay them for free if the round aborts.

@@ -1,19 +1,14 @@
 """One inner round of training at a site: by the built-in learner, by a plugin, or as a single gradient."""
 
 import hashlib
-import json
-import tempfile
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from contracts.adapter.manifest import Tensors
-from tier_local.data.records import export_record
 from tier_local.devices import describe_device
-from tier_local.plugins.context import TrainingContext
 from tier_local.plugins.store import find_plugin
-from tier_local.plugins.trainers import run_trainer
+from tier_local.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import PermittedRecords, TaskPermit
@@ -62,9 +57,9 @@ class Trainer:
 
     def run(self, cache: SiteCache) -> Update:
         """Return the trained adapter, or with gradient averaging a gradient."""
-        return self._compute_gradient(cache) if self._spec.training.gradient_averaging else self._train()
+        return self._compute_gradient(cache) if self._spec.training.gradient_averaging else self._train(cache)
 
-    def _train(self) -> Update:
+    def _train(self, cache: SiteCache) -> Update:
         """Train for the inner round's steps, or for those that an earlier attempt left."""
         saved, steps, log = self._saved, self._steps, self._site.log_locally
         checkpoints = self._permit.checkpoints
@@ -75,9 +70,7 @@ class Trainer:
         if saved is not None:
             log(f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}")
         if self._model.learner is None:
-            # It will hold records. A site empties its temporary folder when it starts, as after a power cut.
-            with tempfile.TemporaryDirectory(prefix="trainer-") as folder:
-                update = self._finish(self._run_plugin(Path(folder)), None)
+            update = self._finish(self._run_plugin(cache), None)
         else:
             trained = self._model.learner.train(
                 self._start,
@@ -122,39 +115,57 @@ class Trainer:
             if len(set(batch)) >= min(min_records, len(batch))
         )
 
-    def _run_plugin(self, folder: Path) -> Tensors:
-        spec, site, steps, kind = self._spec, self._site, self._steps, self._model.kind
+    def _run_plugin(self, cache: SiteCache) -> Tensors:
+        request, steps, folder = self._request, self._steps, self._site.data_folder
+        last, trainer = cache.trainers.get(folder, (request, None))
+        # A trainer remembers its records, so it must not outlast a withdrawal of consent.
+        if trainer is not None and not (
+            (last.job, last.inner_round.number + 1) == (request.job, request.inner_round.number)
+            and trainer.setup.records == self._dataset.records
+        ):
+            trainer.close()
+            trainer = None
+        if trainer is None:
+            if request.inner_round.number > 1:
+                self._site.log_locally(f"the trainer starts anew in inner round {request.inner_round.number}")
+            trainer = self._create_plugin_trainer()
+        cache.trainers[folder] = request, trainer
+        inner_round = TrainerRound(
+            round_index=request.count_earlier_inner_rounds(self._spec),
+            parent=self._start,
+            # A plugin shuffles anew in every call, so the same seed would repeat the same batches.
+            seed=int.from_bytes(hashlib.sha256(f"{self._seed}\n{steps.start}".encode()).digest()[:4]),
+            learning_rates=compute_learning_rates(self._spec.training, request.job.round_number, steps),
+        )
+        trained = trainer.train(inner_round, lambda done: self._progress(steps.start + done, steps.total))
+        if request.inner_round.number == request.inner_round.total:
+            del cache.trainers[folder]
+            trainer.close()
+        return trained
+
+    def _create_plugin_trainer(self) -> TrainerProcess:
+        spec, site, kind = self._spec, self._site, self._model.kind
         plugin = find_plugin(spec, site.model_cache)
         assert plugin is not None
         boundary = ErrorBoundary()
         offsets = compute_offsets(kind, self._dataset.examples, mask=True, boundary=boundary)
         site.log_skipped(boundary.pop_causes())
-        context = TrainingContext(
-            task=json.loads(spec.canonical_bytes()),
-            args=spec.training.trainer_args,
+        setup = TrainerSetup(
+            spec=spec,
             site=site.site,
-            round_index=self._request.count_earlier_inner_rounds(spec),
             model_folder=kind.model_folder,
-            parent=self._start,
-            examples=[window for each in self._dataset.examples for window in kind.split_example(each)],
-            records=[export_record(record, spec.data) for record in self._dataset.records],
+            records=self._dataset.records,
+            examples=self._dataset.examples,
             label_offsets=None if offsets is None else offsets.tolist(),
-            # A plugin shuffles anew in every call, so the same seed would repeat the same batches.
-            seed=int.from_bytes(hashlib.sha256(f"{self._seed}\n{steps.start}".encode()).digest()[:4]),
-            learning_rates=compute_learning_rates(spec.training, self._request.job.round_number, steps),
+            # Some inner rounds have one more, but a script reads its arguments only once.
+            steps=min(len(self._steps), self._steps.total // spec.training.inner_rounds) or 1,
             threads=site.threads,
             device=self._model.device,
             attn_implementation=site.attn_implementation,
-            folder=folder,
-        )
-        return run_trainer(
-            plugin,
-            kind,
-            context,
-            lambda done: self._progress(steps.start + done, steps.total),
             gpu_memory_fraction=self._permit.read_policy().resources.gpu_memory_fraction,
             show_output=site.log_trainer_output,
         )
+        return TrainerProcess(plugin, kind, setup)
 
     def _finish(self, adapter: Tensors, trained: "TrainedAdapter | None") -> Update:
         """Write the metrics to the local log, and attach those that the mechanism permits."""

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 import numpy as np
 
@@ -11,6 +12,7 @@ from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER, StepRange
 from tier_local.devices import describe_device
+from tier_local.plugins.store import find_plugin
 from tier_local.privacy.noise import Patients
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import ProgressReporter, SiteModel, load_model
@@ -113,8 +115,18 @@ def _train(job: TrialJob, start: Tensors, cache: SiteCache) -> None:
     if permit.spec.privacy is None:
         max_rows = _PLUGIN_RECORDS if model.learner is None else min(max_rows, training.batch_size)
     steps = StepRange(0, _STEPS, max(_STEPS, training.count_steps(len(job.dataset.examples))))
+    if _chooses_its_steps(permit.spec, permit.site.model_cache):
+        steps = training.select_steps(len(job.dataset.examples), 1)
     for dataset in _select(job, model, max_rows, 1):
         Trainer(permit, model, start, PermittedRecords(Selection(dataset), steps), progress).run(cache)
+
+
+def _chooses_its_steps(spec: TaskSpec, model_cache: Path) -> bool:
+    """Return whether the trainer is a script that cannot be told to stop after a few steps."""
+    plugin = find_plugin(spec, model_cache)
+    entry = plugin.wheel.trainers.get(spec.training.trainer) if plugin else None
+    is_script = entry is not None and entry.interface != "function"
+    return is_script and "{steps}" not in "".join(spec.training.trainer_args)
 
 
 def _vote(job: TrialJob, start: Tensors, cache: SiteCache) -> SiteModel:

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import shlex
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -30,6 +31,7 @@ from tier_local.kinds.registry import DEFAULT_KIND, load_drafter
 from tier_local.models import model_cache as models
 from tier_local.models.model_size import get_context_length
 from tier_local.plugins.authoring import build_wheel
+from tier_local.plugins.scripts import SCRIPT_TRAINER
 from tier_local.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.tasks.check import check_data
 from tier_local.tasks.flockit import FlockitConfig
@@ -68,6 +70,8 @@ def draft(
     flockit: str | Path | None = None,
     plugin: str | Path | None = None,
     trainer: str = BUILTIN_TRAINER,
+    script: str | Path | None = None,
+    script_args: str | Sequence[str] = (),
     model_cache: str | Path = DEFAULT_CACHE,
     warn: Callable[[str], None] = logger.warning,
     columns: Mapping[str, str] | None = None,
@@ -103,6 +107,10 @@ def draft(
         plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and its
             kind runs in a sandbox. Building a folder runs its build backend outside: pass only your own.
         trainer: The name of the plugin's trainer.
+        script: A Python file for NVFlare's Client API, FLock's SDK or Flower's `ClientApp`, which trains
+            instead. Its folder becomes the plugin, and it is tried on the data in a sandbox. `kind` may then
+            be a `module:class` in that folder.
+        script_args: The arguments of the script or the `trainer`, with placeholders such as `{records}`.
         model_cache: The folder of base models and plugins.
         warn: Receives guesses, doubts and the copied values. Default: they are logged.
         columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
@@ -134,6 +142,14 @@ def draft(
     epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
+    if script and (plugin or flockit):
+        raise InvalidInputError(
+            "--script supplies the plugin and the adapter, so omit --plugin and --flockit"
+        )
+    if script and epsilon:
+        raise InvalidInputError(f"a script trains without differential privacy; {_OPT_OUT}")
+    with as_invalid_input(ValueError):
+        trainer_args = shlex.split(script_args) if isinstance(script_args, str) else list(script_args)
     if "site" in roles:
         raise InvalidInputError("draft has no keyword site; pass site_column, as to simulate")
     if site_column is not None:
@@ -142,6 +158,13 @@ def draft(
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
     source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
+    packaged = None
+    if script:
+        # Imported late, because it needs torch.
+        from tier_local.tasks.scripts import Script
+
+        packaged = Script.install(Path(script), kind, files, cache, warn, has_base_model=bool(model))
+        installed, kind, trainer = packaged.plugin, packaged.kind, SCRIPT_TRAINER
     suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
     chosen = {
         "model": source and str(source),
@@ -149,12 +172,15 @@ def draft(
         "plugin": installed and installed.wheel.digest,
         "public_texts": public_texts and str(Path(public_texts).absolute()),
         "data": {"kind": kind, "options": options or None},
-        "training": {"secure_aggregation": secure_aggregation or None},
+        "training": {
+            "secure_aggregation": secure_aggregation or None,
+            "trainer_args": trainer_args or None,
+        },
         "aggregation": {"rule": "closest_majority"} if robust else None,
     }
     settings = merge_settings({"name": "my-task"}, chosen)
     if trainer != BUILTIN_TRAINER:
-        # Each inner round starts the trainer's process anew, which takes seconds.
+        # A script does a round's work, such as an epoch, in every inner round.
         settings["training"] |= {"trainer": trainer, "inner_rounds": 1}
     with as_invalid_input(ProtocolError):
         if installed:
@@ -177,6 +203,7 @@ def draft(
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
+        settings = packaged.fit(settings) if packaged else settings
         task = Task(Draft.parse(settings).shorten().settings, cache)
     if start is not None:
         task.read_start()
@@ -257,7 +284,8 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
         "\n".join(["every network can read what the draft took from your data:", *map(sanitize_line, lines)])
     )
     if not (privacy := task.settings.get("privacy")):
-        warn(f"warning: {WAIVER_NOTICE} To add it, pass --private (in Python, private=True).")
+        remedy = " To add it, pass --private (in Python, private=True)."
+        warn(f"warning: {WAIVER_NOTICE}{'' if 'trainer' in task.settings['training'] else remedy}")
         return
     warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
     if (size := task.settings["hospital_size"]) < _FEW_PRIVATE_PATIENTS:

@@ -77,7 +77,10 @@ class CausalLm(TaskKind[Example]):
     def parse_row(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
         """Convert a row to messages, or to a text and its label."""
         conversation = layout.parse_row(fields)
-        return conversation.to_json_line(self.data), conversation.patient
+        line = conversation.to_json_line(self.data)
+        if roles := self.data.trainer_roles:
+            line = layout.add_trainer_columns(line, fields, roles)
+        return line, conversation.patient
 
     def inspect(self, record: Record) -> Inspection:
         """Count a record's tokens."""

@@ -9,14 +9,23 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from string import ascii_uppercase
-from typing import Any, Self
+from typing import Any, Self, get_args
 
-from contracts.task.data import ChatData, ChoicesData, Data, LanguageData, TextData, require_language_data
+from contracts.task.data import (
+    ChatData,
+    ChoicesData,
+    Data,
+    LanguageData,
+    TextData,
+    TrainerRole,
+    require_language_data,
+)
 from tier_local.data.cells import has_value, match_label, parse_cell, parse_patient, parse_text
 from tier_local.data.layout import Layout, describe_columns, get_nested
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.fields import convert_to_json
 from tier_local.kinds.language.chat_templates import join_reasoning
 from tier_local.kinds.language.columns import describe_format, detect_columns, resolve_roles
 from tier_local.kinds.language.multiple_choice import (
@@ -181,6 +190,30 @@ class ConversationLayout(Layout):
             turns = [_turn("system", system), *turns]
         return Conversation(tuple(turns), stratum, choice, patient)
 
+    @property
+    def trainer_roles(self) -> dict[str, str]:
+        """The role of each column that a plugin's trainer may get."""
+        return {name: role for role in get_args(TrainerRole) for name in self.columns.get(role, ())}
+
+    def add_trainer_columns(self, line: bytes, fields: Mapping[str, Any], roles: Mapping[str, str]) -> bytes:
+        """Add a row's cells to its line, under the names that the task's `trainer_roles` give them.
+
+        Raises:
+            InvalidRecordError: No column of the file has one of these roles.
+        """
+        cells = {}
+        for role in dict.fromkeys(roles.values()):
+            names, own = sorted(name for name in roles if roles[name] == role), self.columns.get(role, ())
+            if set(names) <= set(own):
+                own = tuple(names)
+            if len(own) != len(names):
+                raise InvalidRecordError(
+                    role, f"the task's trainer reads it as {', '.join(names)}; pass --column {role}=NAME"
+                )
+            for name, column in zip(names, own, strict=True):
+                cells[name] = _copy_cell(role, get_nested(fields, column))
+        return _json(json.loads(line) | {"trainer_columns": json.dumps(cells, ensure_ascii=False)})
+
     def _completion_turns(self, fields: Mapping[str, Any]) -> list[Turn]:
         if "labels" not in self.columns:
             return _turns("completion", self._value(fields, "completion"), "assistant")
@@ -295,6 +328,16 @@ def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: b
     if data.reasoning:
         turns[-1]["content"] = join_reasoning("One tablet lasts twelve hours.", turns[-1]["content"])
     return Conversation(tuple(turns), None if data.strata is None else data.strata[0])
+
+
+def _copy_cell(role: str, value: Any) -> Any:
+    """Return a cell as JSON data, without those fields of its messages that the task does not use."""
+    value = parse_cell(value) if role == "messages" else value
+    if role in ("messages", "prompt", "completion") and _has_turns(value):
+        turns = (turn for turn in value if isinstance(turn, Mapping))
+        return [{key: _copy_cell("", turn[key]) for key in turn if key in _KNOWN_KEYS} for turn in turns]
+    # An empty text stays one: a script would write "None" into its prompts.
+    return value if isinstance(value, str) else convert_to_json(value)
 
 
 def _sort_options(options: Mapping[str, Any]) -> list[Any]:

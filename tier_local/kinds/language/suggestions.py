@@ -27,6 +27,7 @@ from tier_local.data.disclosure import (
 from tier_local.data.identifier_columns import require_known_patients
 from tier_local.data.records import MAX_RECORD_BYTES, InvalidRecordError, Message, Record, RecordReader
 from tier_local.data.row_files import RowFile
+from tier_local.data.trainer_columns import infer_column_types
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import DraftRequest
 from tier_local.kinds.features import round_shares
@@ -187,6 +188,10 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
             "the completions recur, but this is no classification task: that needs single exchanges with one "
             f"system prompt, and labels that {MIN_PATIENTS} patients share and that hold no identifier"
         )
+    if request.has_own_trainer:
+        file, layout = next(iter(layouts.items()))
+        section["trainer_roles"] = layout.trainer_roles
+        section["trainer_types"] = infer_column_types(file, layout.trainer_roles) or None
     untrained = find_untrained_tokens(model, used)
     return {
         "hospital_size": sum_records(stats.records),

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import psutil
 import pytest
 
 from collegium.system.sandbox import Sandbox
@@ -21,17 +22,21 @@ from tests.support.one_hospital import CHAT
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import lock_wheel, make_script_wheel, make_wheel
 from tests.support.processes import is_alive
-from tests.support.simulated_network import SimulatedNetwork
+from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.errors import JobFailedError
+from tier_local.messages import Train
 from tier_local.models import model_cache
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.rules import Rule
+from tier_local.site.cache import SiteCache
+from tier_local.site.settings import SiteFile
 
 pytestmark = pytest.mark.slow
 
 EXAMPLE = REPOSITORY / "examples" / "from-nvflare"
+RUNTIME = "tier_local.plugins.runtime"
 ROWS = make_table(40)
 CONVERSATIONS = [
     {"messages": [{"role": "user", "content": "ab"[n % 2]}, {"role": "assistant", "content": "xy"[n % 2]}]}
@@ -138,6 +143,63 @@ def test_the_kill_switch_ends_a_trainer_and_its_children(
         assert training.exception(timeout=120).rule is Rule.KILL_SWITCH
     until(lambda: not is_alive(int(file.stem)))
     assert not file.parent.exists()
+
+
+LOOP = """
+    import json
+    import nvflare.client as flare
+
+    train, valid = (list(map(json.loads, open(name))) for name in ("hospital-1/train.jsonl", "valid.jsonl"))
+    assert not {row["age"] for row in train} & {row["age"] for row in valid}
+    assert {type(row["age"]) for row in train} == {int}
+    flare.init()
+    inner_rounds = 0
+    while flare.is_running():
+        params, inner_rounds = flare.receive().params, inner_rounds + 1
+        params["model.mlp.0.bias"][0] = inner_rounds
+        params["model.mlp.0.bias"][1] = 100 * len(train) + len(valid)
+        flare.send(flare.FLModel(params=params))
+"""
+
+
+def create_loop_network(folder: Path) -> SimulatedNetwork:
+    rows = [{"age": str(number), "label": ("no", "yes")[number % 2]} for number in range(40)]
+    task = TABLE | {"data": TABLE["data"] | {"trainer_types": {"age": "integer"}}}
+    training = {"trainer": "own", "steps": 30, "inner_rounds": 3, "trainer_key_prefix": "model."}
+    return SimulatedNetwork(folder, [rows], task, make_script_wheel(LOOP), **training)
+
+
+def test_a_script_lasts_for_the_round_and_gets_typed_columns_a_validation_file_and_its_prefix(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    assert create_loop_network(tmp_path).train()["mlp.0.bias"].tolist() == [3, 3604]
+    assert not any(tmp_path.glob("trainer-*"))
+
+
+def test_a_script_waits_suspended_and_does_not_outlast_a_change_of_the_records(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network, advance = create_loop_network(tmp_path), SiteCache.advance
+
+    def remove_a_record(cache: SiteCache, site: SiteFile, request: Train) -> None:
+        if request.inner_round.number == 2:
+            (trainer,) = (each for each in psutil.Process().children() if RUNTIME in each.cmdline())
+            until(lambda: trainer.status() == psutil.STATUS_STOPPED)
+            file = site.data_folder / "train.jsonl"
+            file.write_text(file.read_text().partition("\n")[2])
+        advance(cache, site, request)
+
+    monkeypatch.setattr(SiteCache, "advance", remove_a_record)
+    assert network.train()["mlp.0.bias"].tolist() == [2, 3504]
+
+
+def test_a_script_without_a_loop_starts_anew_and_may_add_a_prefix(tmp_path: Path) -> None:
+    code = "params['mlp.0.bias'] += 1\n"
+    code += "flare.send(flare.FLModel(params={'model.' + name: each for name, each in params.items()}))"
+    wheel = make_wheel(SCRIPT + code, "collegium.nvflare_scripts", "own_code")
+    network = SimulatedNetwork(tmp_path, [ROWS], wheel=wheel, trainer="own", steps=20, inner_rounds=2)
+    assert network.train()["mlp.0.bias"].tolist() == [2, 2]
 
 
 def test_a_script_gets_a_language_models_weights_and_may_send_differences(tmp_path: Path) -> None:

@@ -59,4 +59,4 @@ def test_only_one_package_imports_nvflare_internals() -> None:
     internal = re.compile(r"^\s*(from|import) nvflare\.(private|fuel\.(?!flare_api))", re.MULTILINE)
     root = REPOSITORY / "tier_local"
     files = {file.relative_to(root) for file in root.rglob("*.py") if internal.search(file.read_text())}
-    assert {str(file) for file in files if file.parts[0] != "nvflare"} == {"plugins/nvflare_script.py"}
+    assert {str(file) for file in files if file.parts[0] != "nvflare"} == {"plugins/runtime/client_api.py"}
