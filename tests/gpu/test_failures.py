@@ -1,5 +1,6 @@
 """Failures that only a GPU has: those that a site avoids, and those whose cause its log names."""
 
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -11,13 +12,15 @@ import torch
 from torch import Tensor
 
 from collegium.system.sandbox import Sandbox
+from tests.support import simulated_cuda
 from tests.support.devices import make_hospital
+from tests.support.kind_data import make_table
 from tests.support.one_hospital import make_task, run_request
-from tests.support.plugins import make_kind_wheel
-from tests.support.simulated_network import TABLE
+from tests.support.plugins import make_kind_wheel, make_wheel
+from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
 from tier_local.data.records import Record
-from tier_local.errors import explain_gpu_error
+from tier_local.errors import JobFailedError, explain_gpu_error
 from tier_local.messages import is_failure
 from tier_local.plugins.store import install_plugin
 from tier_local.tasks.task import Task
@@ -111,6 +114,23 @@ def test_a_plugins_kind_trains_in_its_sandbox_and_its_mistake_is_explained(tmp_p
     learner.evaluate_per_example({"trained": trained}, [fatal], ignore)
     (cause,) = learner.pop_errors()
     assert explain(add_cpu_tensor) in cause
+
+
+def test_a_plugins_trainer_gets_the_gpu_and_the_log_explains_its_mistake(tmp_path: Path) -> None:
+    code = """
+        import torch
+
+        def train(context):
+            return {name: torch.tensor(each) + torch.ones(1, device=context.device)
+                    for name, each in context.parent.items()}
+    """
+    network = SimulatedNetwork(tmp_path, [make_table(40)], wheel=make_wheel(code), trainer="own")
+    network.permit(resources={"max_memory_bytes": None, "gpu_memory_fraction": 1.0})
+    if simulated_cuda.is_enabled():
+        shutil.copy(simulated_cuda.PATH_FILE, network.plugin.environment.site_packages)
+    with pytest.raises(JobFailedError):
+        network.train()
+    assert explain(add_cpu_tensor) in network.read_log()
 
 
 @pytest.mark.parametrize("is_plugin", [False, True])

@@ -29,7 +29,7 @@ from contracts.task.training import PLACEHOLDER
 from tier_local.data.records import TRAINING_FILE, Record
 from tier_local.data.trainer_columns import format_for_trainer, select_validation
 from tier_local.devices import AttnImplementation
-from tier_local.errors import InnerRoundError, JobFailedError, PolicyRefusalError
+from tier_local.errors import InnerRoundError, JobFailedError, PolicyRefusalError, explain_gpu_error
 from tier_local.plugins.context import TrainerError, find_key_prefix
 from tier_local.plugins.process import start_isolated
 from tier_local.plugins.store import Plugin
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 _VALIDATION_FILE = "valid.jsonl"
 _POLL_SECONDS = 0.1
 _SHOWN_OUTPUT_BYTES = 3000
-_WITHHELD = "the cause could quote a record, so only `collegium simulate` shows it"
+_WITHHELD = "its message could quote a record, so only `collegium simulate` shows it"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -354,7 +354,8 @@ class _Connection:
                     case ["out_of_memory", "gpu" | "memory" as rule]:
                         raise PolicyRefusalError(Rule(rule), "the trainer reached its memory limit")
                     case ["failure", str(message)]:
-                        raise TrainerError(sanitize_excerpt(message) if self._show_output else _WITHHELD)
+                        withheld = f"it raised an error{explain_gpu_error(message)}; {_WITHHELD}"
+                        raise TrainerError(sanitize_excerpt(message) if self._show_output else withheld)
                     case ["model", description]:
                         self.model = description
                     case ["result", [*names]]:

@@ -18,7 +18,7 @@ import torch
 from torch.utils.data import DataLoader
 
 from collegium.system.sandbox import is_isolated
-from tier_local.errors import is_out_of_memory
+from tier_local.errors import explain_gpu_error, is_out_of_memory
 from tier_local.plugins.context import TrainerError
 from tier_local.plugins.runtime.flock import provide_flock_sdk, serve_flock_model
 from tier_local.plugins.runtime.probe import ProbeSession
@@ -92,7 +92,8 @@ def _describe(error: BaseException, code_folder: str) -> list[str]:
     # Any other message may quote a record.
     frames = traceback.extract_tb(error.__traceback__)
     frame = ([each for each in frames if each.filename.startswith(code_folder)] or frames)[-1]
-    return ["failure", f"{type(error).__name__} in {Path(frame.filename).name} line {frame.lineno}"]
+    where = f"{Path(frame.filename).name} line {frame.lineno}"
+    return ["failure", f"{type(error).__name__} in {where}{explain_gpu_error(str(error))}"]
 
 
 def _main(setup: Mapping[str, Any]) -> None:
