@@ -187,7 +187,8 @@ def test_task_runs_from_its_draft_to_its_export(
     if case.kind != "text":
         with expect_gpu_use():
             assert "prediction" in run.predict(case.rows[:1])[0]
-    is_mergeable = task.spec.adapter.method != "prefix_tuning"
+    # Merging into 16 bits would round two steps' update away, and the export's check refuses that.
+    is_mergeable = task.spec.adapter.method != "prefix_tuning" and task.spec.base_model.precision == "float32"
     run.export(
         tmp_path / "export", merged=is_mergeable, base=None if is_mergeable else str(tmp_path / "base")
     )
