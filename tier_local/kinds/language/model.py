@@ -6,18 +6,18 @@ Shapes: B batch size, T sequence length, H hidden size, N target positions, S la
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, filterfalse, product
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
 import transformers.modeling_utils
 from numpy.typing import NDArray
-from peft.helpers import disable_input_dtype_casting
 from torch import Tensor
 from torch.nn.functional import cross_entropy
 
@@ -304,12 +304,19 @@ class CausalLmModel(TaskModel[Example]):
     def _input_ids(self, batch: Batch) -> Tensor:
         return torch.from_numpy(batch.input_ids)
 
-    def _without_input_casts(self) -> AbstractContextManager[None]:
+    @contextmanager
+    def _without_input_casts(self) -> Iterator[None]:
         """Keep PEFT from casting a layer's input to float32, only for autocast to cast it back."""
-        context: AbstractContextManager[None] = disable_input_dtype_casting(
-            self.adapter.module, self._model.uses_autocast
-        )
-        return context
+        # PEFT's `disable_input_dtype_casting` fails on layers without this switch, such as trainable tokens.
+        modules: Iterable[Any] = self.adapter.module.modules() if self._model.uses_autocast else ()
+        layers = [each for each in modules if vars(each).get("cast_input_dtype_enabled")]
+        for layer in layers:
+            layer.cast_input_dtype_enabled = False
+        try:
+            yield
+        finally:
+            for layer in layers:
+                layer.cast_input_dtype_enabled = True
 
 
 @dataclass(frozen=True, eq=False)
