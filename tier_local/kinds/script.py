@@ -216,7 +216,7 @@ def adopt_model(
             raise InvalidInputError(
                 f"the script's model does not get the task's {len(data.inputs)} input columns as they are, "
                 "so voters cannot score it. Let the script read {records}, name its inputs in order with "
-                f"--column inputs=A,B, and move any scaling into the model. {_OWN_KIND}"
+                f"--column inputs=A,B, and move any scaling into the model, as constants. {_OWN_KIND}"
             )
     return {"kind": SCRIPT_KINDS[data.kind], "options": options}
 

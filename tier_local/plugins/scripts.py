@@ -2,7 +2,6 @@
 
 import ast
 import io
-import json
 import os
 import re
 import sys
@@ -25,7 +24,8 @@ from tier_local.plugins.environment import list_collegium_packages
 
 SCRIPT_TRAINER = "script"
 _METADATA_FOLDER = "script-0.dist-info"
-_TEXT_SUFFIXES = (".py", ".cfg", ".conf", ".ini", ".jinja", ".json", ".md", ".toml", ".txt", ".yaml", ".yml")
+_SOURCE_FILE = re.compile(r".*\.(py|cfg|conf|ini|jinja|toml|ya?ml)|requirements.*\.txt|.*config\.json")
+"""No other text or JSON file, because notes and FHIR resources come as one of those for each patient."""
 _IGNORED = re.compile(rf"\..*|__pycache__|.*\.egg-info|build|dist|{re.escape(LOCK_FILE)}")
 _DRAFT_HEADER = b"# A Collegium task."
 _PROVIDED = ("collegium", "flock-sdk", "nvflare", "torch")
@@ -124,22 +124,14 @@ def _is_source_folder(path: Path) -> bool:
     if not path.is_dir() or (path / "pyvenv.cfg").exists():
         return False
     names = [name for _, _, names in os.walk(path) for name in names if not _IGNORED.fullmatch(name)]
-    # Notes and FHIR resources come as one .txt or .json file for each patient.
     return any(each.endswith(".py") for each in names) or all(
-        each.endswith(_TEXT_SUFFIXES) and not each.endswith((".txt", ".json")) for each in names
+        _SOURCE_FILE.fullmatch(each) and not each.endswith(".json") for each in names
     )
 
 
 def _is_source_file(path: Path) -> bool:
-    if not (path.is_file() and path.suffix in _TEXT_SUFFIXES):
-        return False
-    if path.suffix != ".json":
-        return not path.read_bytes().startswith(_DRAFT_HEADER)
-    # Settings are one object. Records are an array, or one object per line.
-    try:
-        return isinstance(json.loads(path.read_bytes()), dict)
-    except ValueError:
-        return False
+    is_source = path.is_file() and _SOURCE_FILE.fullmatch(path.name) is not None
+    return is_source and not path.read_bytes().startswith(_DRAFT_HEADER)
 
 
 def _read_requirements(files: Mapping[str, bytes]) -> list[Requirement]:

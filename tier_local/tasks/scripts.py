@@ -42,6 +42,7 @@ _TRIAL_STEPS = 4
 """The value of `{steps}`."""
 _LARGER_HOSPITAL, _MAX_STEPS = 4, 10_000
 """The steps leave room for a hospital of this many times the size, within the default policy's limit."""
+_NUMBER = re.compile(r"(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?")
 _UNSUPPORTED_LORA = ("rank_pattern", "alpha_pattern", "modules_to_save", "target_parameters", "lora_bias")
 
 
@@ -99,7 +100,7 @@ class Script:
             model = kinds.ScriptModel.model_validate(described)
         settings = dict(settings)
         if has_own_model:
-            self._refuse_copied_texts(model.arguments, task.spec)
+            refuse_copied_values(model.arguments, self.plugin.read_source(), task.spec)
             settings["data"] = settings["data"] | kinds.adopt_model(kind, sample, model, inputs)
             if not kinds.are_class_numbers(labels := kind.data.labels or ()):
                 self._warn(f"warning: the model's outputs are taken for {quote_all(labels)}; see data.labels")
@@ -188,13 +189,30 @@ class Script:
                 "it has the task's prompts and labels; {examples} has the records as voters encode them"
             )
 
-    def _refuse_copied_texts(self, arguments: JsonValue, spec: TaskSpec) -> None:
-        """Every network reads the model's arguments, which a script could have taken from the records."""
-        known = " ".join([self.plugin.read_source(), *spec.training.trainer_args, *spec.data.columns])
-        if any(each not in known for each in _list_texts(arguments)):
+
+def refuse_copied_values(arguments: JsonValue, source: str, spec: TaskSpec) -> None:
+    """Raise `InvalidInputError` if a model's arguments, which every network reads, could come from records.
+
+    They may be texts and numbers from the script's source, its arguments and the task, and the numbers of
+    inputs and labels.
+    """
+    data = spec.data
+    known = " ".join([source, *spec.training.trainer_args, *data.columns])
+    sizes = [each for each in getattr(data, "options", {}).values() if isinstance(each, int)]
+    numbers = {
+        0,
+        1,
+        len(data.columns) - 1,
+        len(data.labels or ()),
+        *sizes,
+        *map(float, _NUMBER.findall(known)),
+    }
+    for value in _list_values(arguments):
+        if value not in known if isinstance(value, str) else abs(value) not in numbers:
             raise InvalidInputError(
-                "the script builds its model with a text that is not in its source, and every network would "
-                "read it; pass the model only numbers and constants"
+                "the script builds its model with a value that is not in its source, so it may come from "
+                "the records, and every network would read it; pass the model only constants, and the "
+                "numbers of inputs and labels"
             )
 
 
@@ -237,12 +255,12 @@ def _are_equal(first: Tensors, second: Tensors) -> bool:
     return all(np.array_equal(each, second[name]) for name, each in first.items())
 
 
-def _list_texts(value: JsonValue) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict):
+def _list_values(value: JsonValue) -> Iterator[str | float]:
+    if isinstance(value, dict):
         yield from value
-        yield from _list_texts(list(value.values()))
+        yield from _list_values(list(value.values()))
     elif isinstance(value, list):
         for each in value:
-            yield from _list_texts(each)
+            yield from _list_values(each)
+    elif value is not None:
+        yield value

@@ -50,6 +50,7 @@ _ROLE_KEYS, _CONTENT_KEYS = ("role", "from", "speaker"), ("content", "value", "t
 _REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
 _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
 _WEIGHT_KEYS = ("weight", "train", "loss")
+_OPTION_KEYS = ("key", "value", "text", "label")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
 _MEDIA = re.compile("image|audio|video")
 _NO_LABELS = "none"
@@ -331,13 +332,26 @@ def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: b
 
 
 def _copy_cell(role: str, value: Any) -> Any:
-    """Return a cell as JSON data, without those fields of its messages that the task does not use."""
+    """Return a cell as JSON data, without the fields of its messages or options that are not used."""
     value = parse_cell(value) if role == "messages" else value
     if role in ("messages", "prompt", "completion") and _has_turns(value):
         turns = (turn for turn in value if isinstance(turn, Mapping))
-        return [{key: _copy_cell("", turn[key]) for key in turn if key in _KNOWN_KEYS} for turn in turns]
+        return [{key: _copy_cell(key, turn[key]) for key in turn if key in _KNOWN_KEYS} for turn in turns]
+    if role == "options" and isinstance(options := parse_cell(value), Mapping | list):
+        is_keyed_by_letter = isinstance(options, Mapping) and not isinstance(options.get("text"), list)
+        if not is_keyed_by_letter and (kept := _keep_keys(options, _OPTION_KEYS)) != options:
+            value = json.dumps(convert_to_json(kept)) if isinstance(value, str) else kept
+    elif role == "content" and isinstance(value, list):
+        value = _keep_keys(value, ("type", "text"))
     # An empty text stays one: a script would write "None" into its prompts.
     return value if isinstance(value, str) else convert_to_json(value)
+
+
+def _keep_keys(value: Any, keys: Sequence[str]) -> Any:
+    """Return an object, or each object in a list, with only these keys."""
+    if isinstance(value, list):
+        return [_keep_keys(each, keys) for each in value]
+    return {key: value[key] for key in value if key in keys} if isinstance(value, Mapping) else value
 
 
 def _sort_options(options: Mapping[str, Any]) -> list[Any]:

@@ -1,13 +1,18 @@
 """Packaging a script's folder."""
 
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from contracts.task.plugin import PluginWheel, TrainerEntry
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.language import layouts
 from tier_local.plugins import authoring
 from tier_local.plugins.scripts import package_script
+from tier_local.tasks.scripts import refuse_copied_values
 
 
 def package(folder: Path, script: str, files: dict[str, str]) -> PluginWheel:
@@ -22,6 +27,7 @@ def test_source_and_settings_are_packaged_but_nothing_that_could_hold_records(tm
     left_out = {
         **dict.fromkeys(("notes.txt", "a.csv", "a.jsonl", "a.ipynb", "nets/a.pt", ".env"), ""),
         **dict.fromkeys(("letters/1.txt", "fhir/1.json", "model/config.json", "env/pyvenv.cfg"), "{}"),
+        **dict.fromkeys(("cohort.txt", "patient.json", "charts/1.md", "nets/1.txt"), "{}"),
         "env/a.py": "",
         "array.json": "[{}]",
         "lines.json": "{}\n{}",
@@ -83,3 +89,33 @@ def test_requirements_keep_the_hospitals_torch(
 def test_an_unusable_folder_is_refused(tmp_path: Path, files: dict[str, str]) -> None:
     with pytest.raises(InvalidInputError):
         package(tmp_path, "client.py", files)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_refused"),
+    [
+        ({"width": 64, "dropout": 0.25, "features": 2, "activation": "relu", "bias": True}, False),
+        ({"width": [17, 93]}, True),
+        ({"dropout": 0.31}, True),
+        ({"activation": "Jane"}, True),
+    ],
+)
+def test_a_models_arguments_cannot_come_from_the_records(arguments: Any, is_refused: bool) -> None:
+    source = "def Net(features, width=64, dropout=.25, activation='relu', bias=True): ..."
+    data = SimpleNamespace(columns=("age", "sex", "label"), labels=("a", "b", "c"), options={})
+    spec: Any = SimpleNamespace(data=data, training=SimpleNamespace(trainer_args=()))
+    with pytest.raises(InvalidInputError) if is_refused else nullcontext():
+        refuse_copied_values(arguments, source, spec)
+
+
+@pytest.mark.parametrize(
+    ("role", "cell"),
+    [
+        ("options", [{"key": "A", "value": "kept", "mrn": "secret"}]),
+        ("options", '{"text": ["kept"], "source": "secret"}'),
+        ("messages", [{"role": "user", "content": [{"type": "text", "text": "kept", "mrn": "secret"}]}]),
+    ],
+)
+def test_a_script_gets_no_unused_field_of_a_nested_cell(role: str, cell: object) -> None:
+    copied = str(layouts._copy_cell(role, cell))
+    assert ("kept" in copied, "secret" in copied) == (True, False)
