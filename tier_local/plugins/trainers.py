@@ -26,7 +26,7 @@ from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.training import PLACEHOLDER
-from tier_local.data.records import TRAINING_FILE, Record
+from tier_local.data.records import Record
 from tier_local.data.trainer_columns import format_for_trainer, select_validation
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InnerRoundError, JobFailedError, PolicyRefusalError, explain_gpu_error
@@ -39,7 +39,8 @@ from tier_local.training.task_model import AnyExample, ModelLoader
 if TYPE_CHECKING:
     import torch
 
-_VALIDATION_FILE = "valid.jsonl"
+_RECORDS_FILE, _VALIDATION_FILE = "train.jsonl", "valid.jsonl"
+"""In the trainer's own folder. It has no access to the site's files."""
 _POLL_SECONDS = 0.1
 _SHOWN_OUTPUT_BYTES = 3000
 _WITHHELD = "its message could quote a record, so only `collegium simulate` shows it"
@@ -197,13 +198,13 @@ def _write_inputs(
         _copy_data_files(plugin, folder)
         # A script that fixes its seed would otherwise begin every round with the same batches.
         random.Random(first.seed).shuffle(pairs)
-    files = {name: folder / name for name in (TRAINING_FILE, _VALIDATION_FILE, "examples.jsonl", "arrays")}
+    files = {name: folder / name for name in (_RECORDS_FILE, _VALIDATION_FILE, "examples.jsonl", "arrays")}
     if "{valid}" in "".join(args) or _VALIDATION_FILE in "".join([*args, plugin.read_source()]):
         flagged = list(zip(select_validation([record for record, _ in pairs]), pairs, strict=True))
         pairs = [pair for is_chosen, pair in flagged if not is_chosen]
         chosen = (record for is_chosen, (record, _) in flagged if is_chosen)
         _write_lines(files[_VALIDATION_FILE], (format_for_trainer(each, spec.data) for each in chosen))
-    _write_lines(files[TRAINING_FILE], (format_for_trainer(record, spec.data) for record, _ in pairs))
+    _write_lines(files[_RECORDS_FILE], (format_for_trainer(record, spec.data) for record, _ in pairs))
     # NVFlare's examples look for their files in DATA_ROOT/SITE_NAME.
     with suppress(FileExistsError):
         (folder / setup.site).symlink_to(".")
@@ -215,7 +216,7 @@ def _write_inputs(
         for array in (getattr(each, name) for each in examples for name in names):
             np.save(file, array)
     values = {
-        "records": files[TRAINING_FILE],
+        "records": files[_RECORDS_FILE],
         "valid": files[_VALIDATION_FILE],
         "examples": files["examples.jsonl"],
         "model": model_folder,
@@ -239,7 +240,7 @@ def _write_inputs(
         "model_folder": model_folder,
         "device": setup.device.type,
         "gpu_memory_fraction": setup.gpu_memory_fraction,
-        "records_file": files[TRAINING_FILE],
+        "records_file": files[_RECORDS_FILE],
         "arrays_file": files["arrays"],
         "example_arrays": names,
         "strata": [each.stratum for each in examples],
