@@ -60,7 +60,7 @@ _EPSILON, _TOLERANCE, _COMPARED_IMAGES = 1e-7, 1e-3, 8
 
 
 class ScriptOptions(SpecModel):
-    """How to build a script's model, and read its outputs.
+    """Options for building a script's model and reading its outputs.
 
     Attributes:
         factory: The `module:name` of a class or function in the plugin that returns the untrained model.
@@ -81,7 +81,7 @@ class ScriptImageOptions(ScriptOptions, ImageOptions):
 
 
 class ScriptModel(BaseModel):
-    """What `plugins.runtime.probe` saw a script train.
+    """Description of the model that a script trains, from `plugins.runtime.probe`.
 
     Attributes:
         names: Those of the tensors that it sent.

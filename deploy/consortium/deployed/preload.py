@@ -1,4 +1,4 @@
-"""What the fork server of a run imports for its processes (see `collegium.system.forking`)."""
+"""Modules that a run's fork server preloads (see `collegium.system.forking`)."""
 
 from tier_local.devices import count_gpus
 
