@@ -16,6 +16,7 @@ from typing import Any, Self
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from pydantic import JsonValue, ValidationError
 
 from collegium.task_folder import ADAPTER_FILE
@@ -29,6 +30,7 @@ from tier_local.devices import select_device
 from tier_local.errors import InvalidInputError, JobFailedError, PolicyRefusalError, as_invalid_input
 from tier_local.kinds import script as kinds
 from tier_local.kinds.base import AnyKind
+from tier_local.kinds.images import ImageClassification
 from tier_local.plugins.scripts import package_script
 from tier_local.plugins.store import Plugin, install_plugin
 from tier_local.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
@@ -95,13 +97,15 @@ class Script:
         sample, other_sample = records[:size], records[-size:]
 
         self._warn(f"running the script on {size} records, to see which model it trains")
-        with self._start(task.spec, kind, sample) as trainer, as_invalid_input(ValidationError):
-            described, inputs = trainer.probe(_plan_round(task.spec, {}))
-            model = kinds.ScriptModel.model_validate(described)
+        model, inputs = self._probe(task.spec, kind, sample)
         settings = dict(settings)
         if has_own_model:
             refuse_copied_values(model.arguments, self.plugin.read_source(), task.spec)
             settings["data"] = settings["data"] | kinds.adopt_model(kind, sample, model, inputs)
+            if isinstance(kind, ImageClassification):
+                self._warn("running it on other records, to see whether it normalizes them in the same way")
+                other = kinds.adopt_model(kind, other_sample, *self._probe(task.spec, kind, other_sample))
+                _refuse_fitted_normalization(settings["data"]["options"], other["options"])
             if not kinds.are_class_numbers(labels := kind.data.labels or ()):
                 self._warn(f"warning: the model's outputs are taken for {quote_all(labels)}; see data.labels")
         elif kind.model_folder and (adapter := _describe_adapter(model)):
@@ -113,6 +117,13 @@ class Script:
             # A script knows nothing of label offsets, so its model predicts for the hospitals' own mix.
             settings = merge_settings(settings, {"data": {"stratum_weights": "examples"}})
         return self._run_trials(settings, model, sample, other_sample)
+
+    def _probe(
+        self, spec: TaskSpec, kind: AnyKind, records: list[Record]
+    ) -> tuple[kinds.ScriptModel, Sequence[NDArray[Any]]]:
+        with self._start(spec, kind, records) as trainer, as_invalid_input(ValidationError):
+            described, inputs = trainer.probe(_plan_round(spec, {}))
+            return kinds.ScriptModel.model_validate(described), inputs
 
     def _run_trials(
         self, settings: Settings, model: kinds.ScriptModel, sample: list[Record], other_sample: list[Record]
@@ -214,6 +225,17 @@ def refuse_copied_values(arguments: JsonValue, source: str, spec: TaskSpec) -> N
                 "the records, and every network would read it; pass the model only constants, and the "
                 "numbers of inputs and labels"
             )
+
+
+def _refuse_fitted_normalization(options: Settings, other_options: Settings) -> None:
+    """Raise `InvalidInputError` unless a script normalized two samples of images with the same values."""
+    # The values are rounded to four digits.
+    if not all(np.allclose(options[key], other_options[key], 1e-3, 1.5e-4) for key in ("mean", "std")):
+        raise InvalidInputError(
+            "the script computes its images' mean and standard deviation from the records. Every network "
+            "would read those of your sample, and each hospital would train with others than voters use; "
+            "normalize with constants"
+        )
 
 
 def _takes_steps(spec: TaskSpec) -> bool:

@@ -94,47 +94,49 @@ def test_a_script_that_scales_its_inputs_needs_a_kind(tmp_path: Path) -> None:
         draft(tmp_path, files, TABLE)
 
 
-def test_a_client_app_learns_from_normalized_images(tmp_path: Path) -> None:
-    files = {
-        "app/client_app.py": """
-            import base64, io, json, numpy, PIL.Image, torch
-            from flwr.app import ArrayRecord, Message, RecordDict
-            from flwr.clientapp import ClientApp
-            from app.task import build
+CLIENT_APP = {
+    "app/client_app.py": """
+        import base64, io, json, numpy, PIL.Image, torch
+        from flwr.app import ArrayRecord, Message, RecordDict
+        from flwr.clientapp import ClientApp
+        from app.task import build
 
-            app = ClientApp()
+        app = ClientApp()
 
-            @app.train()
-            def train(message, context):
-                rows = list(map(json.loads, open("train.jsonl")))
-                images = (PIL.Image.open(io.BytesIO(base64.b64decode(row["img"]))) for row in rows)
-                pixels = torch.tensor(numpy.stack(list(images)))[:, None] / 255
-                (net := build()).load_state_dict(message.content["arrays"].to_torch_state_dict())
-                optimizer = torch.optim.SGD(net.parameters(), message.content["config"]["lr"])
-                for _ in range(context.run_config["local-epochs"] + context.node_config["partition-id"]):
-                    optimizer.zero_grad()
-                    labels = torch.tensor([row["label"] for row in rows])
-                    torch.nn.functional.cross_entropy(net((pixels - 0.4) / 0.25), labels).backward()
-                    optimizer.step()
-                return Message(RecordDict({"arrays": ArrayRecord(net.state_dict())}), reply_to=message)
-        """,
-        "app/task.py": """
-            from torch import nn
-            def build(): return nn.Sequential(nn.Flatten(), nn.Linear(64, 12))
-        """,
-        "pyproject.toml": """
-            project.dependencies = ["flwr[simulation]==1.41.0", "pillow", "torch==2.8.0"]
-            tool.flwr.app.config = {local-epochs = 5, learning-rate = 0.1}
-        """,
+        @app.train()
+        def train(message, context):
+            rows = list(map(json.loads, open("train.jsonl")))
+            images = (PIL.Image.open(io.BytesIO(base64.b64decode(row["img"]))) for row in rows)
+            pixels = torch.tensor(numpy.stack(list(images)))[:, None] / 255
+            (net := build()).load_state_dict(message.content["arrays"].to_torch_state_dict())
+            optimizer = torch.optim.SGD(net.parameters(), message.content["config"]["lr"])
+            for _ in range(context.run_config["local-epochs"] + context.node_config["partition-id"]):
+                optimizer.zero_grad()
+                labels = torch.tensor([row["label"] for row in rows])
+                torch.nn.functional.cross_entropy(net((pixels - 0.4) / 0.25), labels).backward()
+                optimizer.step()
+            return Message(RecordDict({"arrays": ArrayRecord(net.state_dict())}), reply_to=message)
+    """,
+    "app/task.py": """
+        from torch import nn
+        def build(): return nn.Sequential(nn.Flatten(), nn.Linear(64, 12))
+    """,
+    "pyproject.toml": """
+        project.dependencies = ["flwr[simulation]==1.41.0", "pillow", "torch==2.8.0"]
+        tool.flwr.app.config = {local-epochs = 5, learning-rate = 0.1}
+    """,
+}
+IMAGES = [
+    {
+        "img": [[_random.randrange(128) + 128 * (n % 2) for _ in range(8)] for _ in range(8)],
+        "label": label,
     }
-    rows = [
-        {
-            "img": [[_random.randrange(128) + 128 * (n % 2) for _ in range(8)] for _ in range(8)],
-            "label": label,
-        }
-        for n, label in enumerate(20 * [2, 11])
-    ]
-    task, messages = draft(tmp_path, files, rows)
+    for n, label in enumerate(20 * [2, 11])
+]
+
+
+def test_a_client_app_learns_from_normalized_images(tmp_path: Path) -> None:
+    task, messages = draft(tmp_path, CLIENT_APP, IMAGES)
     assert [task.spec.data.options[key] for key in ("factory", "mean", "std")] == [
         "app.task:build",
         [0.4],
@@ -142,6 +144,12 @@ def test_a_client_app_learns_from_normalized_images(tmp_path: Path) -> None:
     ]
     before, after = read_losses(messages)
     assert after < 0.5 * before
+
+
+def test_a_draft_does_not_publish_the_mean_of_a_patients_image(tmp_path: Path) -> None:
+    files = {name: text.replace("- 0.4", "- pixels[0].mean()") for name, text in CLIENT_APP.items()}
+    with pytest.raises(InvalidInputError, match="constants"):
+        draft(tmp_path, files, IMAGES)
 
 
 def test_a_draft_takes_lora_and_the_key_prefix_from_a_hugging_face_script(tmp_path: Path) -> None:
