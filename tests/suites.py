@@ -88,6 +88,13 @@ SUITES = {
     "federation": Suite(
         ("e2e", "integration/tier_local/runners", "integration/tier_global", "integration/deploy")
     ),
+    "plugins": Suite(
+        (
+            "integration/tier_local/plugins",
+            "integration/tier_local/test_flock.py",
+            "unit/tier_local/plugins",
+        )
+    ),
     "training": Suite(("integration/tier_local", "unit/tier_local")),
     "protocol": Suite(("chain", "property", "unit")),
     "dashboard": Suite(("browser",)),
@@ -110,6 +117,7 @@ SUITES = {
 
 ROTATION = (
     "flower-faults",
+    "plugins",
     "hub",
     "network",
     "kubernetes",
