@@ -159,8 +159,9 @@ class LocalHub:
     def _start_chain(self) -> None:
         """Start Anvil, the local Ethereum chain, and wait until it responds.
 
-        It mines one block per second, loads its saved state if there is one, and saves it every minute and
-        when it stops. Its disk cache from an earlier start is deleted.
+        It mines a block as soon as a transaction arrives, and one per second so that deadlines pass. It loads
+        its saved state if there is one, and saves it every minute and when it stops. Its disk cache from an
+        earlier start is deleted.
 
         Raises:
             ConsortiumError: A daemon exited, or the chain was not ready in time.
@@ -173,7 +174,7 @@ class LocalHub:
             [
                 ANVIL,
                 *("--host", addresses.host.address, "--port", str(addresses.chain_port)),
-                *("--block-time", str(SECONDS_PER_BLOCK)),
+                *("--block-time", str(SECONDS_PER_BLOCK), "--mixed-mining"),
                 *("--state", self.layout.chain_state, "--state-interval", str(CHAIN_SAVE_INTERVAL_S)),
                 *("--cache-path", self.layout.chain_history),
                 *("--accounts", "1"),
