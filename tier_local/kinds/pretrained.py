@@ -17,7 +17,7 @@ from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.model_card import format_transformers_usage
 from tier_local.models.auto_class import is_encoder, load_config
 from tier_local.models.language_model import disable_dropout, load_checkpoint
-from tier_local.training.adapters import AttachedAdapter, lora
+from tier_local.training.adapters import AttachedAdapter, ignore_peft_warnings, lora
 from tier_local.training.adapters.module_weights import ModuleWeights
 
 _POOLER = "pooler"
@@ -83,7 +83,8 @@ def load_exported_encoder(
     model: nn.Module
     if (folder / PEFT_CONFIG_FILE).exists():
         base, _ = _load_quietly(base_folder, auto_class, **_describe_base(dict(enumerate(labels))))
-        model = PeftModel.from_pretrained(base, folder, torch_device="cpu")
+        with ignore_peft_warnings():
+            model = PeftModel.from_pretrained(base, folder, torch_device="cpu")
     else:
         model, _ = load_checkpoint(folder, auto_class)
     return model

@@ -58,7 +58,7 @@ from tier_local.models.language_model import (
 )
 from tier_local.models.model_files import PROCESSOR_TEMPLATE_FILE, SMALL_FILES, copy_licences
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
-from tier_local.training.adapters import attach
+from tier_local.training.adapters import attach, ignore_peft_warnings
 
 _CPU = torch.device("cpu")
 _PROBE = "Is 38.5 °C a fever?"
@@ -348,7 +348,8 @@ def _verify_outputs(
     is_exact = precision == "float32" and model.dtype == torch.float32
     rounded_TV = None if is_exact else untrained_TV
     if not is_merged:
-        model = PeftModel.from_pretrained(model, folder, torch_device="cpu")
+        with ignore_peft_warnings():
+            model = PeftModel.from_pretrained(model, folder, torch_device="cpu")
     elif model.dtype != getattr(torch, precision, None):
         rounded_TV = _compute_logits(load_model_for_merging(model_folder, precision), rows)
     require_same_outputs(

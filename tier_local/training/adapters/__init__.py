@@ -16,9 +16,9 @@ from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTun
 from tier_local.errors import InvalidInputError, is_out_of_memory, summarize_error
 from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel
 from tier_local.training.adapters import full, ia3, lora, virtual_tokens
-from tier_local.training.adapters.attached import AttachedAdapter
+from tier_local.training.adapters.attached import AttachedAdapter, ignore_peft_warnings
 
-__all__ = ["AttachedAdapter", "attach", "create_initial_adapter"]
+__all__ = ["AttachedAdapter", "attach", "create_initial_adapter", "ignore_peft_warnings"]
 
 
 def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:

@@ -2,7 +2,8 @@
 
 import warnings
 from abc import ABC, abstractmethod
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import numpy as np
@@ -17,6 +18,19 @@ from tier_local.errors import InvalidInputError, JobFailedError
 
 _ADAPTER_NAME = "default"
 _DORA_MAGNITUDE = ".lora_magnitude_vector."
+
+
+@contextmanager
+def ignore_peft_warnings() -> Iterator[None]:
+    """Suppress the warnings that PEFT gives when it wraps a model, and that ask nothing of a user."""
+    with warnings.catch_warnings():
+        # PEFT still uses this deprecated attribute of Transformers.
+        warnings.filterwarnings("ignore", message=".*is_gradient_checkpointing", category=FutureWarning)
+        # PEFT detects transposed weights (Conv1D) itself, and warns that it did.
+        warnings.filterwarnings("ignore", message="fan_in_fan_out is set to")
+        # LoRA on a tied head is meant to leave the embeddings alone, and an export unties them.
+        warnings.filterwarnings("ignore", message="Model has `tie_word_embeddings=True`")
+        yield
 
 
 class AttachedAdapter(ABC):
@@ -109,13 +123,7 @@ class PeftAdapter(AttachedAdapter):
     """
 
     def __init__(self, model: PreTrainedModel, peft_config: Any, first_block: int = 0) -> None:
-        with warnings.catch_warnings():
-            # PEFT still uses this deprecated attribute of Transformers.
-            warnings.filterwarnings("ignore", message=".*is_gradient_checkpointing", category=FutureWarning)
-            # PEFT detects transposed weights (Conv1D) itself, and warns that it did.
-            warnings.filterwarnings("ignore", message="fan_in_fan_out is set to")
-            # LoRA on a tied head is meant to leave the embeddings alone, and an export unties them.
-            warnings.filterwarnings("ignore", message="Model has `tie_word_embeddings=True`")
+        with ignore_peft_warnings():
             try:
                 self._wrapped: Any = get_peft_model(model, peft_config)
             except ValueError as error:
