@@ -158,4 +158,4 @@ def get_context_length(folder: Path) -> int | None:
 
     config = load_config(folder)
     found = getattr(config.get_text_config(), "max_position_embeddings", None)
-    return found if isinstance(found, int) else None
+    return int(found) if isinstance(found, int | float) else None

@@ -170,7 +170,12 @@ def _create_learner(
 
 
 def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
-    """Verify the base model's files, and return the task's kind. Raises `ModelNotFoundError`."""
+    """Verify the base model's files, and return the task's kind.
+
+    Raises:
+        ModelNotFoundError: The base model is not in the cache.
+        InvalidInputError: The task does not fit the base model.
+    """
     folder = model_cache.find(spec.base_model, site.model_cache)
     # Imported late, so that refusals do not wait for torch. The learner comes first, because `job_process`
     # may be importing it in another thread, and any other route into transformers would find it half
@@ -178,7 +183,11 @@ def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
     import tier_local.training.learner  # noqa: F401
 
     plugin = find_kind_plugin(spec, site.model_cache)
-    return load_kind(spec.data, folder, plugin, show_plugin_messages=site.log_trainer_output)
+    kind = load_kind(spec.data, folder, plugin, show_plugin_messages=site.log_trainer_output)
+    # The author may have skipped this. Beyond its context, a model with dynamic RoPE remembers the lengths of
+    # earlier records, so one patient would change the others' results.
+    kind.require_fits(spec)
+    return kind
 
 
 def select_workers(site: SiteFile, spec: TaskSpec, job_kind: JobKind) -> WorkerPlan | None:

@@ -37,6 +37,7 @@ def sum_clipped_gradients(
     micro_batch_size: int,
     before_pass: Callable[[], None],
     boundary: ErrorBoundary,
+    split: Callable[[AnyExample], Sequence[AnyExample]] = lambda example: [example],
 ) -> int:
     """Set the model's gradients to the sum of the patients' clipped gradients.
 
@@ -50,6 +51,7 @@ def sum_clipped_gradients(
         micro_batch_size: The most examples in one pass.
         before_pass: Called before each forward and backward pass. May raise.
         boundary: Catches the errors in a patient's passes.
+        split: Returns an example's windows. That can exhaust the memory, so it runs within the boundary.
 
     Returns:
         The number of patients who counted as zero.
@@ -60,11 +62,11 @@ def sum_clipped_gradients(
     before_pass = boundary.exempt(before_pass)
     while groups:
         group = groups.popleft()
-        if model.shared_pass_rows and model.per_example_layers and len(group[0]) == 1:
+        if model.shared_pass_rows and len(group[0]) == 1 and model.can_share_pass(group[0][0]):
             examples = [example for (example,) in group]
             compute = partial(_compute_in_random_rows, model, examples, model.shared_pass_rows, before_pass)
         elif len(group) == 1:
-            compute = partial(_compute_alone, model, group[0], micro_batch_size, before_pass)
+            compute = partial(_compute_alone, model, group[0], split, micro_batch_size, before_pass)
         else:
             examples = [example for (example,) in group]
             compute = partial(_compute_in_shared_passes, model, examples, before_pass)
@@ -120,7 +122,7 @@ def _group_patients(
     # With padding, an adapter that overflows on the padding token would let one long record silence others.
     by_length = defaultdict(list)
     for patient in patients:
-        if len(patient) == 1 and model.per_example_layers:
+        if len(patient) == 1 and model.can_share_pass(patient[0]):
             by_length[patient[0].length].append(patient)
         else:
             yield [patient]
@@ -132,11 +134,13 @@ def _group_patients(
 
 def _compute_alone(
     model: TaskModel[Any],
-    examples: Sequence[AnyExample],
+    whole_examples: Sequence[AnyExample],
+    split: Callable[[AnyExample], Sequence[AnyExample]],
     micro_batch_size: int,
     before_pass: Callable[[], None],
 ) -> list[Tensor]:
     """Return one patient's gradient for each trainable parameter, `(1, ...)`."""
+    examples = [window for each in whole_examples for window in split(each)]
     parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
     budget, lengths = model.budget.copy(), [each.length for each in examples]
 

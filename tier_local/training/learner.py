@@ -413,11 +413,12 @@ class Learner:
         sampled = sample_patients(patients, privacy.sample_rate, privacy.max_records_per_patient)
         dropped = dp_sgd.sum_clipped_gradients(
             self.model,
-            [self._split([rows[index] for index in patient])[0] for patient in sampled],
+            [[rows[index] for index in patient] for patient in sampled],
             training.max_grad_norm,
             training.micro_batch_size or training.batch_size,
             before_pass,
             self._boundary,
+            self._kind.split_example,
         )
         if adds_noise:
             dp_sgd.add_noise(
@@ -449,16 +450,24 @@ class Learner:
         self, examples: Sequence[AnyExample], step_tokens: int, check_cancelled: Callable[[], None]
     ) -> NDArray[np.float64]:
         """Set the gradients to those of the examples, with loss scaling in float16; return each loss."""
-        windows, sizes = self._split(examples)
+        if (parts := self._split(examples)) is None:
+            return self._mark_as_diverged(examples)
+        windows = list(chain(*parts))
         losses_W = self._loss_scaler.compute_gradients(
             partial(self._add_gradients, windows, step_tokens, check_cancelled)
         )
-        return average_windows(losses_W, [self.model.count_targets([each]) for each in windows], sizes)
+        targets_W = [self.model.count_targets([each]) for each in windows]
+        return average_windows(losses_W, targets_W, list(map(len, parts)))
 
-    def _split(self, examples: Sequence[AnyExample]) -> tuple[list[AnyExample], list[int]]:
-        """Return the windows of all examples, and how many each has."""
-        windows = list(map(self._kind.split_example, examples))
-        return list(chain(*windows)), list(map(len, windows))
+    def _split(self, examples: Sequence[AnyExample]) -> list[Sequence[AnyExample]] | None:
+        """Return each example's windows; None if that fails."""
+        return self._boundary.attempt("a gradient", lambda: list(map(self._kind.split_example, examples)))
+
+    def _mark_as_diverged(self, examples: Sequence[AnyExample]) -> NDArray[np.float64]:
+        """Set a gradient to NaN, and return NaN as each example's loss."""
+        parameter = self._adapter.list_trainable()[0]
+        parameter.grad = torch.full_like(parameter, np.nan)
+        return np.full(len(examples), np.nan)
 
     def _add_gradients(
         self,
@@ -487,9 +496,7 @@ class Learner:
         )
         if (losses := self._boundary.attempt("a gradient", accumulate)) is None:
             # NaN reaches all ranks with the sum of the gradients, so they look for the cause together.
-            parameter = self._adapter.list_trainable()[0]
-            parameter.grad = torch.full_like(parameter, np.nan)
-            return np.full(len(examples), np.nan)
+            return self._mark_as_diverged(examples)
         return torch.cat(losses).cpu().numpy()
 
     def _recompute_without_diverging(

@@ -64,6 +64,11 @@ class ReplicatedLearner(Learner):
                 losses_AB[:, own] = [losses[name] for name in adapters]
         return dict(zip(adapters, self._sum_over_ranks(losses_AB), strict=True))
 
+    def _split(self, examples: Sequence[AnyExample]) -> list[Sequence[AnyExample]] | None:
+        parts = super()._split(examples)
+        # Only one of the ranks may have run out of memory.
+        return None if self._sum_over_ranks(np.array([float(parts is None)]))[0] else parts
+
     def _add_gradients(
         self,
         examples: Sequence[AnyExample],

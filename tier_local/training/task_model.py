@@ -89,6 +89,10 @@ class TaskModel(ABC, Generic[ExampleT]):
         """Return a context in which `per_example_layers` get one row for each example."""
         return nullcontext()
 
+    def can_share_pass(self, example: ExampleT) -> bool:
+        """Return whether DP-SGD may put an example into one pass with other patients' of the same length."""
+        return bool(self.per_example_layers)
+
     def prepare_training(
         self, examples: Sequence[ExampleT], needed: Sequence[int], round_examples: int
     ) -> list[ExampleT]:

@@ -11,7 +11,7 @@ warm, cold or partly evicted.
 Shapes: B batch size, T sequence length, H hidden size.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
@@ -41,6 +41,17 @@ def group_examples(examples: Sequence[Example]) -> Groups:
     return groups
 
 
+def group_examples_of_equal_length(examples: Sequence[Example]) -> Groups:
+    """Like `group_examples`, for patients who must not influence each other.
+
+    A model may choose its position embeddings by the longest row of a pass, as with LongRoPE.
+    """
+    by_length = defaultdict(list)
+    for example in examples:
+        by_length[example.length].append(example)
+    return {row: group for similar in by_length.values() for row, group in group_examples(similar).items()}
+
+
 class ActivationCache:
     """LRU cache, in main memory, of the output of a model's frozen lower blocks.
 
@@ -49,6 +60,8 @@ class ActivationCache:
         frozen_blocks: Its transformer blocks below the lowest adapted one; at least one.
         device: The model's device.
         max_bytes: Size limit. The latest group is kept even if it is larger.
+        packs_groups: Whether a group is packed. Only a mask then separates its rows, which crafted weights
+            could outweigh.
 
     Attributes:
         size_bytes: Current size of the cached activations.
@@ -60,10 +73,12 @@ class ActivationCache:
         frozen_blocks: Sequence[nn.Module],
         device: torch.device,
         max_bytes: int = MAX_BYTES,
+        *,
+        packs_groups: bool = True,
     ) -> None:
         self._model, self._blocks, self._device, self._max_bytes = model, frozen_blocks, device, max_bytes
         self._states: OrderedDict[tuple[bytes, ...], list[Tensor]] = OrderedDict()
-        self._returns_tuples = False
+        self._packs_groups, self._returns_tuples = packs_groups, False
         self.size_bytes = 0
 
     def can_hold(self, tokens: int) -> bool:
@@ -95,16 +110,14 @@ class ActivationCache:
 
     def _lookup_row(self, row: Example, group: Sequence[Example]) -> Tensor:
         # Another member's error must not become this row's. Its own error recurs below.
-        with suppress(Exception):
+        with suppress(Exception), self._model.set_packing(self._packs_groups):
             return self._lookup(group)[group.index(row)]
         return self._lookup([row])[0]
 
     def _lookup(self, group: Sequence[Example]) -> list[Tensor]:
         key = tuple(row.input_ids.tobytes() for row in group)
         if key not in self._states:
-            # No gradient reaches these blocks, so they are packed even if DP-SGD needs separate rows above.
-            with self._model.set_packing(True):
-                states = self._run_lower(group)
+            states = self._run_lower(group)
             if not all(each.isfinite().all() for each in states):
                 # A NaN spreads through attention to all rows of a pack.
                 states = [self._run_lower([row])[0] for row in group]

@@ -26,7 +26,12 @@ from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import get_label_shares, require_language_data
 from tier_local.devices import AttnImplementation, upload
-from tier_local.kinds.language.activation_cache import ActivationCache, Groups, group_examples
+from tier_local.kinds.language.activation_cache import (
+    ActivationCache,
+    Groups,
+    group_examples,
+    group_examples_of_equal_length,
+)
 from tier_local.kinds.language.encoding import Batch, Encoder, Example, batches_by_length, sort_by_length
 from tier_local.kinds.language.objectives import TargetPositions, build_objective
 from tier_local.models.blocks import get_blocks
@@ -89,16 +94,22 @@ class CausalLmModel(TaskModel[Example]):
         # else.
         self.adapter.module.train(self._spec.training.gradient_checkpointing)
         is_cached = self._should_cache(examples, round_examples)
-        if self._spec.privacy is not None and not self.per_example_layers:
-            # Patients share no pass here, so not even rounding depends on another patient.
+        is_private = self._spec.privacy is not None
+        if is_private and not (is_cached and self.per_example_layers):
+            # Patients share no pass through the frozen blocks here.
             separate = [self._objective.training_row(examples[index]) for index in needed]
             self._training_groups = {row: [row] for row in separate}
             return separate
         indices = range(len(examples)) if is_cached else needed
         rows = {index: self._objective.training_row(examples[index]) for index in indices}
-        whole = filterfalse(self._encoder.needs_windows, rows.values())
-        self._training_groups = group_examples(list(whole)) if is_cached else None
+        whole = list(filterfalse(self._encoder.needs_windows, rows.values()))
+        group = group_examples_of_equal_length if is_private else group_examples
+        self._training_groups = group(whole) if is_cached else None
         return [rows[index] for index in needed]
+
+    def can_share_pass(self, example: Example) -> bool:
+        """Return False for a record that is split into windows."""
+        return super().can_share_pass(example) and not self._encoder.needs_windows(example)
 
     def count_targets(self, batch: Sequence[Example]) -> int:
         """Return the number of target tokens in a batch."""
@@ -246,7 +257,9 @@ class CausalLmModel(TaskModel[Example]):
 
     def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
         """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
-        cache = ActivationCache(self._model, frozen_blocks, self.device)
+        cache = ActivationCache(
+            self._model, frozen_blocks, self.device, packs_groups=self._spec.privacy is None
+        )
         return cache if frozen_blocks and cache.is_exact() else None
 
     def _should_cache(self, examples: Sequence[Example], round_examples: int) -> bool:

@@ -126,6 +126,17 @@ def test_sensitivity_with_lora_on_the_head(chat: ChatTask, monkeypatch: pytest.M
     assert_sensitivity(load_learner(chat, "head"), make_examples())
 
 
+def test_sensitivity_when_positions_depend_on_the_longest_row(chat: ChatTask, tmp_path: Path) -> None:
+    shutil.copytree(chat.model_folder, tmp_path, dirs_exist_ok=True)
+    config = transformers.AutoConfig.from_pretrained(tmp_path)
+    factors = {"short_factor": [1.0] * (config.head_dim // 2), "long_factor": [50.0] * (config.head_dim // 2)}
+    config.rope_parameters |= {"rope_type": "longrope", "original_max_position_embeddings": 7, **factors}
+    config.save_pretrained(tmp_path)
+    learner = load_learner(chat, "frozen_a", folder=tmp_path)
+    assert learner.model.per_example_layers
+    assert_sensitivity(learner, make_examples())
+
+
 @pytest.mark.parametrize("labels", [["a", "b"], ["yes", "no"]])
 def test_sensitivity_of_choices(chat: ChatTask, labels: list[str]) -> None:
     data = {"kind": "choices", "template": "plain", "labels": labels, "max_tokens": 32}

@@ -16,7 +16,7 @@ from tests.support.kind_data import make_table
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.local_policies import make_private, make_spec, policy_fields, with_privacy
 from tests.support.local_world import draft
-from tests.support.one_hospital import WORD, make_site, run_request
+from tests.support.one_hospital import WORD, make_site, make_task, run_request
 from tests.support.replies import decode_failure, decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.errors import PolicyRefusalError
@@ -158,6 +158,17 @@ def test_a_model_that_always_fails_ends_the_job_and_costs_no_budget(
     assert site.hospital.read_privacy_budget().total is None
     # With noise, the failure must come before the records.
     assert read_rows(site.home / "state")[-1].entry.depends_on_records == (task.spec.privacy is None)
+
+
+@pytest.mark.parametrize("kind", JOBS[:2])
+def test_a_site_refuses_more_tokens_than_the_model_has_positions(kind: JobKind, tmp_path: Path) -> None:
+    """Dynamic RoPE would then carry one record's length over to the next."""
+    spec, site = make_task(tmp_path, "builtin"), make_site(tmp_path, "builtin")
+    parent = (tmp_path / "task" / "adapter.safetensors").read_bytes()
+    fitting, too_long = (changed(spec, data=spec.data.model_dump() | {"max_tokens": n}) for n in (512, 513))
+    decode_success(run_request(site, fitting, kind, parent))
+    assert decode_failure(run_request(site, too_long, kind, parent)) is not None
+    assert not read_rows(site.state_folder)[-1].entry.depends_on_records
 
 
 def test_a_private_job_succeeds_even_if_every_record_fails(

@@ -106,6 +106,22 @@ def test_all_windows_of_a_patient_are_clipped_together(chat: ChatTask) -> None:
     assert norms == [pytest.approx(2e-3, rel=1e-4)]
 
 
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_record_that_cannot_be_split_is_dropped(chat: ChatTask, is_private: bool) -> None:
+    spec = changed(chat.spec, data=NOTES)
+    spec = make_private(spec, sample_rate=1.0) if is_private else spec
+    spec = changed(spec, training=spec.training.model_dump() | {"steps": 1, "batch_size": 3})
+    kind = load_kind(spec.data, chat.model_folder)
+    learner, examples = (
+        Learner(kind, spec, 1, catches_errors=True),
+        kind.encode(make_records(5, 6, 70)).examples,
+    )
+    parent = learner.model.adapter.extract()
+    with patch("tier_local.kinds.language.encoding.plan_windows", side_effect=MemoryError):
+        trained = learner.train(parent, examples, "", 1, ignore, patients=[[0], [1], [2]])
+    assert trained.dropped_examples == 1
+
+
 def test_a_draft_truncates_no_note(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "model")
     rows = [{"text": make_note(3000 + number)} for number in range(12)]
