@@ -10,6 +10,7 @@ import tomllib
 import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from importlib import metadata
+from importlib.machinery import PathFinder
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -27,6 +28,8 @@ _METADATA_FOLDER = "script-0.dist-info"
 _SOURCE_FILE = re.compile(r".*\.(py|cfg|conf|ini|jinja|toml|ya?ml)|requirements.*\.txt|.*config\.json")
 """No other text or JSON file, because notes and FHIR resources come as one of those for each patient."""
 _IGNORED = re.compile(rf"\..*|__pycache__|.*\.egg-info|build|dist|{re.escape(LOCK_FILE)}")
+_GENERATED = ("__pycache__", LOCK_FILE)
+_PROJECT_FILES = ("pyproject.toml", "requirements.txt")
 _DRAFT_HEADER = b"# A Collegium task."
 _PROVIDED = ("collegium", "flock-sdk", "nvflare", "torch")
 """A script gets these from the hospital, whatever version it asks for."""
@@ -58,13 +61,19 @@ def package_script(
     if script.suffix != ".py" or not script.is_file():
         raise InvalidInputError(f"--script {script}: expected the Python file that trains, such as client.py")
     with explain_os_error(f"cannot read the folder of {script}"):
-        root, left_out = _find_root(script := script.resolve()), list[Path]()
-        paths = _select_files(root, {each.resolve() for each in private_paths}, left_out.append)
+        package, left_out = _find_package(script := script.resolve()), list[Path]()
+        root, private = (package or script).parent, {each.resolve() for each in private_paths}
+        if package and not any((root / each).is_file() for each in _PROJECT_FILES):
+            # The folder above the package is no project. It could be a home folder.
+            private |= set(root.iterdir()) - {package}
+        paths = _select_files(root, private, left_out.append)
         files = {str(each.relative_to(root)): each.read_bytes() for each in paths}
     warn(f"every network can read these files of {root}: {', '.join(files)}")
-    if left_out:
-        names = ", ".join(str(each.relative_to(root)) for each in left_out)
-        warn(f"left out, because they could hold records or weights: {names}")
+    if names := [str(each.relative_to(root)) for each in left_out if each.name not in _GENERATED]:
+        warn(
+            f"left out, because they could hold records, secrets or weights: {', '.join(names)}. If the "
+            "script needs a public text, such as a prompt, put it into a .jinja or .yaml file beside it"
+        )
     requirements = _adapt(_read_requirements(files), warn) or _infer_requirements(script, root)
     module = ".".join(script.relative_to(root).with_suffix("").parts)
     entry_points = [f"[collegium.scripts]\n{SCRIPT_TRAINER} = {module}\n[collegium.kinds]"]
@@ -83,35 +92,55 @@ def package_script(
         return add_lock(wheel.getvalue(), (root if needs_lock else Path(scratch)) / LOCK_FILE)
 
 
-def _find_root(script: Path) -> Path:
-    """Return the script's folder, or that of its project if it imports the package that it is in."""
-    imports, root = set(_list_imports(script)), script.parent
+def _find_package(script: Path) -> Path | None:
+    """Return the outermost folder around a script that it imports as a package, if there is one."""
+    imports, package = set(_list_imports(script)), None
     for folder in script.parents:
         is_package = (folder / "__init__.py").exists()
-        is_imported = folder.name in imports and not any(script.parent.glob(f"{folder.name}*"))
-        if is_imported or (is_package and "" in imports):
-            root = folder.parent
+        if (is_package and "" in imports) or _is_imported(folder, script, imports):
+            package = folder
         if not is_package:
             break
-    return root
+    return package
+
+
+def _is_imported(folder: Path, script: Path, imports: Collection[str]) -> bool:
+    """Return whether imports mean this folder, and not a library or a module that has the same name."""
+    names = [each for each in imports if each.partition(".")[0] == folder.name]
+
+    def has_module(start: Path) -> bool:
+        paths = (start.joinpath(*each.split(".")) for each in names)
+        files = (file for path in paths for file in (path.with_suffix(".py"), path / "__init__.py"))
+        # An empty `__init__.py` has nothing to import.
+        found = {each for each in files if each.is_file() and (each.stem != "__init__" or each.read_bytes())}
+        return bool(found - {script, folder.with_suffix(".py")})
+
+    if not has_module(folder.parent) or has_module(script.parent):
+        return False
+    # Python prefers an installed package to a folder without `__init__.py`.
+    installed = PathFinder.find_spec(folder.name)
+    return (folder / "__init__.py").exists() or not (installed and installed.origin)
 
 
 def _list_imports(file: Path) -> Iterator[str]:
-    """Yield the top-level name of each import, which is empty for a relative one."""
+    """Yield the dotted name of all that a file imports, or an empty one for a relative import."""
     try:
         tree = ast.parse(file.read_bytes(), file)
     except (SyntaxError, ValueError) as error:
         raise InvalidInputError(f"{file} is not valid Python: {error}") from None
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
-            yield from (each.name.partition(".")[0] for each in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            yield "" if node.level else (node.module or "").partition(".")[0]
+            yield from (each.name for each in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.level:
+            yield ""
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            yield from (node.module, *(f"{node.module}.{each.name}" for each in node.names))
 
 
 def _select_files(folder: Path, private: set[Path], leave_out: Callable[[Path], None]) -> Iterator[Path]:
-    for path in sorted(each for each in folder.iterdir() if not _IGNORED.fullmatch(each.name)):
-        if path.is_symlink() or path in private or not (_is_source_folder(path) or _is_source_file(path)):
+    for path in sorted(folder.iterdir()):
+        is_excluded = path in private or path.is_symlink() or _IGNORED.fullmatch(path.name)
+        if is_excluded or not (_is_source_folder(path) or _is_source_file(path)):
             leave_out(path)
         elif path.is_dir():
             yield from _select_files(path, private, leave_out)
@@ -124,9 +153,8 @@ def _is_source_folder(path: Path) -> bool:
     if not path.is_dir() or (path / "pyvenv.cfg").exists():
         return False
     names = [name for _, _, names in os.walk(path) for name in names if not _IGNORED.fullmatch(name)]
-    return any(each.endswith(".py") for each in names) or all(
-        _SOURCE_FILE.fullmatch(each) and not each.endswith(".json") for each in names
-    )
+    is_settings = all(map(_SOURCE_FILE.fullmatch, names)) and "config.json" not in names
+    return is_settings or any(each.endswith(".py") for each in names)
 
 
 def _is_source_file(path: Path) -> bool:
@@ -168,7 +196,8 @@ def _infer_requirements(script: Path, root: Path) -> list[str]:
     """
     pending, seen, names = [script], {script}, set[str]()
     while pending:
-        for name in set(_list_imports(file := pending.pop())) - {*sys.stdlib_module_names}:
+        file = pending.pop()
+        for name in {each.partition(".")[0] for each in _list_imports(file)} - {*sys.stdlib_module_names}:
             patterns = (f"{name}.py", f"{name}/**/*.py") if name else ("*.py",)
             own = {
                 each

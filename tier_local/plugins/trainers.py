@@ -144,6 +144,10 @@ class TrainerProcess:
         """
         inputs = self._exchange(inner_round, {}, lambda _: None, is_probe=True)
         assert self._connection is not None
+        if self._connection.model is None:
+            # The script looks up the parent's tensors by name, so it has sent its own to start from.
+            self.close()
+            inputs = self._exchange(inner_round, inputs, lambda _: None, is_probe=True)
         return self._connection.model, list(inputs.values())
 
     @property

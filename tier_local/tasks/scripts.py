@@ -8,7 +8,7 @@ import math
 import random
 import re
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +21,7 @@ from pydantic import JsonValue, ValidationError
 
 from collegium.task_folder import ADAPTER_FILE
 from contracts.adapter.manifest import Tensors
-from contracts.sanitize import quote_all
+from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.defaults import Settings, merge_settings
 from tier_local.data.records import Record
@@ -36,6 +36,7 @@ from tier_local.plugins.store import Plugin, install_plugin
 from tier_local.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
 from tier_local.tasks.task import Task
 from tier_local.training.learner import Learner
+from tier_local.training.saved_adapter import adopt_lora_variant
 
 _OWN_KIND = "script"
 _PRETRAINED_RECORDS, _SCRATCH_RECORDS = 32, 256
@@ -45,7 +46,16 @@ _TRIAL_STEPS = 4
 _LARGER_HOSPITAL, _MAX_STEPS = 4, 10_000
 """The steps leave room for a hospital of this many times the size, within the default policy's limit."""
 _NUMBER = re.compile(r"(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?")
-_UNSUPPORTED_LORA = ("rank_pattern", "alpha_pattern", "modules_to_save", "target_parameters", "lora_bias")
+_WRAPPER_NAMES = ("model", "module", "base_model", "_orig_mod", "_module", "_forward_module", "0")
+"""Libraries put these before the names of a model's tensors."""
+_UNSUPPORTED_LORA = (
+    "rank_pattern",
+    "alpha_pattern",
+    "modules_to_save",
+    "trainable_token_indices",
+    "lora_bias",
+)
+"""Keys of PEFT's config that change which tensors there are, or what they mean to voters."""
 
 
 @dataclass(frozen=True)
@@ -100,7 +110,9 @@ class Script:
         model, inputs = self._probe(task.spec, kind, sample)
         settings = dict(settings)
         if has_own_model:
-            refuse_copied_values(model.arguments, self.plugin.read_source(), task.spec)
+            refuse_copied_values(model.arguments, self._public_text, task.spec)
+            if model.factory:
+                refuse_copied_names([model.factory.partition(":")[2]], self._public_text, task.spec)
             settings["data"] = settings["data"] | kinds.adopt_model(kind, sample, model, inputs)
             if isinstance(kind, ImageClassification):
                 self._warn("running it on other records, to see whether it normalizes them in the same way")
@@ -117,6 +129,12 @@ class Script:
             # A script knows nothing of label offsets, so its model predicts for the hospitals' own mix.
             settings = merge_settings(settings, {"data": {"stratum_weights": "examples"}})
         return self._run_trials(settings, model, sample, other_sample)
+
+    @property
+    def _public_text(self) -> str:
+        """The source and the settings that the plugin publishes in any case."""
+        files = (data for name, data in self.plugin.wheel.files.items() if ".dist-info/" not in name)
+        return b"\n".join(files).decode(errors="replace")
 
     def _probe(
         self, spec: TaskSpec, kind: AnyKind, records: list[Record]
@@ -135,6 +153,7 @@ class Script:
         first = next(iter(initial))
         endings = [name for name in model.names if f".{name}".endswith(f".{first}")]
         prefix = min(endings, key=len, default=first).removesuffix(first)
+        refuse_copied_names(prefix.split(".")[:-1], self._public_text, spec)
         training = spec.training.model_copy(update={"trainer_key_prefix": prefix})
         spec, kind = spec.model_copy(update={"training": training}), task.load_kind()
 
@@ -227,6 +246,17 @@ def refuse_copied_values(arguments: JsonValue, source: str, spec: TaskSpec) -> N
             )
 
 
+def refuse_copied_names(names: Iterable[str], source: str, spec: TaskSpec) -> None:
+    """Raise `InvalidInputError` unless each name is in a script's source or arguments, or a wrapper's."""
+    words = {*re.findall(r"\w+", " ".join([source, *spec.training.trainer_args])), *_WRAPPER_NAMES}
+    for name in names:
+        if name not in words:
+            raise InvalidInputError(
+                f"the script names its model or tensors {quote(name)}, which is not in its source, so it may "
+                "come from the records, and every network would read it; use only constant names"
+            )
+
+
 def _refuse_fitted_normalization(options: Settings, other_options: Settings) -> None:
     """Raise `InvalidInputError` unless a script normalized two samples of images with the same values."""
     # The values are rounded to four digits.
@@ -258,16 +288,17 @@ def _describe_adapter(model: kinds.ScriptModel) -> Settings | None:
     if config["peft_type"] != "LORA" or unsupported or config["bias"] != "none":
         raise InvalidInputError(
             f"the script's PEFT configuration ({', '.join(unsupported) or config['peft_type']}) has no "
-            'equivalent in a draft; use LoRA with one rank, bias="none" and no further modules'
+            'equivalent in a draft; use LoRA with one rank, bias="none" and no further modules or tokens'
         )
+    try:
+        settings = adopt_lora_variant(config, config["r"], "remove that setting")
+    except ValueError as error:
+        raise InvalidInputError(f"the script's PEFT configuration is unusable: {error}") from None
     modules: list[str] = config["target_modules"]
     # The part after the block's number: BERT has several layers that are all named `dense`.
     found = [re.fullmatch(r"(?:.*?\.(\d+)\.)?(.*)", each) for each in modules]
     blocks = sorted({int(each[1]) for each in found if each and each[1]})
-    return {
-        "method": "dora" if config["use_dora"] else "rslora" if config["use_rslora"] else "lora",
-        "rank": config["r"],
-        "alpha": config["lora_alpha"],
+    return settings | {
         "target_modules": sorted({each[2] for each in found if each}),
         "layers_to_transform": blocks if config["layers_to_transform"] is not None else "all",
     }

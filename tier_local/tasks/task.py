@@ -21,6 +21,7 @@ from contracts.errors import ProtocolError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.base_model import BaseModelSpec
+from contracts.task.data import is_builtin_kind
 from contracts.task.defaults import Settings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
 from tier_local.data.tables import DataSource
@@ -29,6 +30,7 @@ from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, rea
 from tier_local.kinds import load_kind
 from tier_local.kinds.base import AnyKind
 from tier_local.models import model_cache as models
+from tier_local.plugins.scripts import SCRIPT_TRAINER
 from tier_local.plugins.store import Plugin, find_kind_plugin, find_plugin
 from tier_local.privacy.accounting import calibrate, find_epsilon_violation
 from tier_local.tasks.check import CheckResult, check_data
@@ -38,6 +40,8 @@ _COPIED_KEYS = ("hospital_size", "tolerance", "min_improvement", "adapter.traina
 """The keys outside `data` that a kind derives from the data."""
 _PLUGIN_KEYS = ("training.learning_rate", "training.epochs", "training.batch_size")
 """A plugin's kind chooses these after it has seen the data."""
+_SCRIPT_KEYS = ("adapter", "training.steps", "training.trainer_key_prefix")
+"""These come from what a script did with the data."""
 _FILE_KEYS = ("public_texts", "start_from")
 
 
@@ -134,12 +138,14 @@ class Task:
         """The settings that a draft takes from its data, by dotted key. Every network can read them."""
         settings = self.settings
         values = {f"data.{key}": value for key, value in settings["data"].items() if key != "kind"}
+        keys = [*_COPIED_KEYS, *(_PLUGIN_KEYS if settings.get("plugin") else ())]
+        keys += _SCRIPT_KEYS if get_setting(settings, "training.trainer") == SCRIPT_TRAINER else ()
+        values |= {key: value for key in keys if (value := get_setting(settings, key))}
         # One entry for each option, and for each of a table's features.
-        for table in ("data.options", "data.options.features"):
+        for table in ("data.options", "data.options.features", "adapter"):
             if isinstance(values.get(table), Mapping):
                 values |= {f"{table}.{key}": value for key, value in values.pop(table).items()}
-        keys = (*_COPIED_KEYS, *(_PLUGIN_KEYS if settings.get("plugin") else ()))
-        return values | {key: value for key in keys if (value := get_setting(settings, key))}
+        return values
 
     @cached_property
     def spec(self) -> TaskSpec:
@@ -203,6 +209,9 @@ class Task:
             if digest not in (None, _hash_file(key, Path(name))):
                 raise InvalidInputError(f"{key}_digest: {name!r} is not the file that the author had")
         find_plugin(draft, self.model_cache)
+        if not is_builtin_kind(draft.data.kind):
+            # A plugin's process that has seen records could put them into the tensors or their names.
+            self._kind = None
         kind = self.load_kind()
         make_output_folder(folder)
         tensors = kind.create_initial_adapter(draft)

@@ -182,6 +182,26 @@ def load_for_task(saved: SavedAdapter, spec: TaskSpec) -> Tensors:
     return tensors
 
 
+def adopt_lora_variant(config: Mapping[str, Any], rank: int, advice: str) -> dict[str, Any]:
+    """Return a task's `method`, `rank` and `alpha` for PEFT's `LoraConfig`.
+
+    Raises:
+        ValueError: No task computes the same with this variant's tensors. The message ends with `advice`.
+    """
+    for key, value in config.items():
+        if value and _UNSUPPORTED_KEY.fullmatch(key):
+            raise ValueError(f"no task supports its {quote(key)}; {advice}")
+    if str(config["init_lora_weights"]).startswith(_CHANGES_BASE_MODEL):
+        raise ValueError(f"its init_lora_weights changes the base model; {advice}")
+    is_dora, is_rslora = config["use_dora"], config["use_rslora"]
+    return {
+        "method": "dora" if is_dora else "rslora" if is_rslora else "lora",
+        "rank": rank,
+        # No method is DoRA with rsLoRA's scale, so alpha takes up the difference.
+        "alpha": config["lora_alpha"] * (rank**0.5 if is_dora and is_rslora else 1),
+    }
+
+
 def _widen(name: str, values: FloatArray, initial: FloatArray, factor: float) -> FloatArray:
     """Fill a LoRA factor up to the task's rank. The new columns of B are zero, so they change nothing."""
     if name.endswith(LORA_A) and values.shape[1:] == initial.shape[1:]:
@@ -227,29 +247,21 @@ def _read_peft(file: Path) -> tuple[Adapter, Tensors, str | None]:
 
 def _adopt_lora(config: _PeftConfig, tensors: dict[str, FloatArray]) -> dict[str, Any]:
     """Return a task's LoRA settings for PEFT's. Changes `tensors` to suit them."""
-    for key, value in (config.model_extra or {}).items():
-        if value and _UNSUPPORTED_KEY.fullmatch(key):
-            raise ValueError(f"no task supports its {quote(key)}; {_MERGE_ADVICE}")
-    if str(config.init_lora_weights).startswith(_CHANGES_BASE_MODEL):
-        raise ValueError(f"its init_lora_weights changes the base model; {_MERGE_ADVICE}")
     ranks = {name.removesuffix(LORA_A): len(each) for name, each in tensors.items() if name.endswith(LORA_A)}
     if not ranks or any(
         tensors.get(each + _LORA_B, np.zeros(0)).shape[1:] != (ranks[each],) for each in ranks
     ):
         raise ValueError(f"it has no pairs of LoRA matrices for linear layers; {_MERGE_ADVICE}")
     rank, power = max(ranks.values()), 0.5 if config.use_rslora else 1
-    # A task has one rank and one alpha, and no DoRA with rsLoRA's scale, so B takes up the differences.
-    alpha = config.lora_alpha * (rank**0.5 if config.use_rslora and config.use_dora else 1)
+    settings = adopt_lora_variant(dict(config), rank, _MERGE_ADVICE)
+    # A task has one rank and one alpha, so B takes up the differences.
     for module, own_rank in ranks.items():
         patterns = (config.alpha_pattern or {}).items()
         matches = (value for key, value in patterns if re.fullmatch(rf"(.*\.)?({key.pattern})", module))
         factor = next(matches, config.lora_alpha) / (config.lora_alpha or 1) * (rank / own_rank) ** power
         tensors[module + _LORA_B] = tensors[module + _LORA_B] * np.float32(factor)
     modules = {each.rpartition(".")[2] if _BLOCK_INDEX.search(each) else LM_HEAD for each in ranks}
-    return {
-        "method": "dora" if config.use_dora else "rslora" if config.use_rslora else "lora",
-        "rank": rank,
-        "alpha": alpha,
+    return settings | {
         "target_modules": sorted(modules),
         "layers_to_transform": _find_blocks(config, ranks),
         "trainable_token_indices": _adopt_token_rows(config, tensors),

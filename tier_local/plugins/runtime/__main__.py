@@ -105,9 +105,8 @@ def _main(setup: Mapping[str, Any]) -> None:
             raise TrainerError("a plugin runs only in its sandbox")
         _run(session, setup)
     except BaseException as error:  # Third-party code can raise anything, or call `sys.exit`.
-        if isinstance(session, ProbeSession) and isinstance(error, KeyError) and session.has_trained:
-            # The script looked for a tensor in the parent, which a probe does not have.
-            return session.describe([])
+        if isinstance(session, ProbeSession) and isinstance(error, KeyError) and session.recover(error):
+            return
         traceback.print_exc(limit=0 if isinstance(error, SystemExit) else -4, chain=False)
         session.report(*_describe(error, setup["code_folder"]))
     else:

@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from types import FrameType
@@ -20,7 +21,8 @@ _RESHAPES = ("View", "Squeeze", "Unsqueeze", "Reshape", "UnsafeView")
 class ProbeSession(Session):
     """A session without a parent, so that the script starts from its own model.
 
-    Its result is some of that model's inputs, after a `model` event with the fields of `ScriptModel`.
+    Its result is some of that model's inputs, after a `model` event with the fields of `ScriptModel`. If the
+    script cannot start without a parent, the result is that model's tensors, as a second probe's parent.
     """
 
     def __init__(self, setup: Mapping[str, Any]) -> None:
@@ -47,10 +49,20 @@ class ProbeSession(Session):
         nn.Module.load_state_dict = load_unless_empty  # type: ignore[method-assign,assignment]
         register_module_forward_hook(self._watch)
 
-    @property
-    def has_trained(self) -> bool:
-        """Whether the script has taken a step."""
-        return bool(self._steps)
+    def recover(self, error: KeyError) -> bool:
+        """Send a result if the script may have failed for want of a parent's tensor; else return False."""
+        if self.is_idle or self.receive().parent:
+            return False
+        if self._steps:
+            self.describe([])
+        elif tensors := self._find_state_dict(str(next(iter(error.args), ""))):
+            super().send(tensors)
+        else:
+            error.add_note(
+                "A draft's first run gets no parameters. If this key is a tensor's name, let the script "
+                "create its model before it reads the parameters, and read them by that model's names."
+            )
+        return self.is_idle
 
     def send(self, tensors: object) -> None:
         """Report the model instead of its tensors."""
@@ -105,6 +117,19 @@ class ProbeSession(Session):
             return None
         parts = file.relative_to(self._code_folder).with_suffix("").parts
         return {"factory": f"{'.'.join(parts).removesuffix('.__init__')}:{name}", "arguments": arguments}
+
+    def _find_state_dict(self, key: str) -> dict[str, Tensor]:
+        """Return the tensors of the module that has the longest end of a key, with the rest as a prefix."""
+        peft = sys.modules.get("peft")
+        matches = []
+        for module, _ in list(self._factories.values()):
+            is_peft = peft and isinstance(module, peft.PeftModel)
+            state = peft.get_peft_model_state_dict(module) if peft and is_peft else module.state_dict()
+            matches += [(name, state) for name in state if f".{key}".endswith(f".{name}")]
+        if not matches:
+            return {}
+        ending, state = max(matches, key=lambda each: (len(each[0]), len(each[1])))
+        return {key.removesuffix(ending) + name: each for name, each in state.items()}
 
     def _describe_peft(self) -> dict[str, Any] | None:
         tuners = [each for each, _ in self._factories.values() if "targeted_module_names" in vars(each)]

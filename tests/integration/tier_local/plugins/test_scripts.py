@@ -5,6 +5,7 @@ import random
 import subprocess
 from pathlib import Path
 from textwrap import dedent
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,6 +15,8 @@ from deploy.consortium.deployed.services import BIN
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.script import ScriptModel
+from tier_local.tasks.scripts import Script
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +79,12 @@ def read_losses(messages: str) -> list[float]:
 
 
 def test_voters_score_a_flock_models_own_network(tmp_path: Path) -> None:
-    task, messages = draft(tmp_path, {"model.py": FLOCK_MODEL, "config.json": '{"features": 2}'}, TABLE)
+    # This one reads its parent by name, and with a prefix.
+    script = FLOCK_MODEL.replace(
+        "net.load_state_dict(torch.load(io.BytesIO(parameters)))",
+        "net.load_state_dict({k: torch.load(io.BytesIO(parameters))['net.' + k] for k in net.state_dict()})",
+    ).replace("save(net.state_dict()", "save(net.state_dict(prefix='net.')")
+    task, messages = draft(tmp_path, {"model.py": script, "config.json": '{"features": 2}'}, TABLE)
     assert task.spec.data.options == {
         "factory": "model:Net",
         "arguments": {"features": 2},
@@ -86,6 +94,18 @@ def test_voters_score_a_flock_models_own_network(tmp_path: Path) -> None:
     before, after = read_losses(messages)
     assert after < 0.8 * before
     assert (task.spec.training.epochs, task.spec.training.steps) == (None, 4 * 6)
+    assert {'  training.trainer_key_prefix = "net."', "  training.steps = 24"} <= set(messages.splitlines())
+
+
+def test_a_draft_does_not_publish_a_name_as_the_key_prefix(tmp_path: Path) -> None:
+    task = collegium.draft(
+        TABLE, kind="tabular-classification", one_row_per_person=True, private=False, model_cache=tmp_path
+    )
+    names = [f"John_Smith_HIV.{each.name}" for each in task.build(tmp_path / "task").spec.manifest.tensors]
+    plugin: Any = SimpleNamespace(wheel=SimpleNamespace(files={"model.py": FLOCK_MODEL.encode()}))
+    script = Script(plugin, None, [], tmp_path, lambda _: None)
+    with pytest.raises(InvalidInputError, match="John_Smith_HIV"):
+        script._run_trials(task.settings, ScriptModel(names=names, peft=None), [], [])
 
 
 def test_a_script_that_scales_its_inputs_needs_a_kind(tmp_path: Path) -> None:
@@ -166,6 +186,7 @@ def test_a_draft_takes_lora_and_the_key_prefix_from_a_hugging_face_script(tmp_pa
     assert (adapter.rank, adapter.alpha, adapter.layers_to_transform) == (3, 6, (1,))
     assert adapter.target_modules == ("self_attn.q_proj", "self_attn.v_proj")
     assert task.spec.training.trainer_key_prefix == "model."
+    assert (task.copied_values["adapter.rank"], task.copied_values["adapter.layers_to_transform"]) == (3, [1])
     assert task.spec.data.trainer_roles == {"input": "prompt", "output": "completion"}
     before, after = read_losses(messages)
     assert after < before

@@ -149,6 +149,18 @@ Drafter.try_sample = lambda _, settings, derived, rows, **__: Trial(
         collegium.draft(ROWS, plugin=wheel, kind="own", private=False, model_cache=tmp_path)
 
 
+def test_a_kind_cannot_name_its_tensors_after_a_checked_record(tmp_path: Path) -> None:
+    code = KIND.replace("return [float", "Kind.name = 'seen'\n        return [float").replace(
+        "nn.Linear(1, 2)", "nn.ModuleDict({getattr(Kind, 'name', 'fc'): nn.Linear(1, 2)})"
+    )
+    task = create_task(tmp_path, code)
+    assert task.check(ROWS).records
+    assert {each.name for each in task.build(tmp_path / "task").spec.manifest.tensors} == {
+        "fc.weight",
+        "fc.bias",
+    }
+
+
 def test_a_private_kind_learns(tmp_path: Path) -> None:
     rows = [{"x": row["x"], "label": row["label"]} for row in ROWS]
     draft = with_privacy(DRAFT, unit="record")
