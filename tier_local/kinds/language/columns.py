@@ -7,6 +7,7 @@ Users often concatenate datasets of different formats. The prompt, completion an
 have several columns each, as long as no row fills more than one of them.
 """
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, takewhile
 from pathlib import Path
@@ -14,7 +15,7 @@ from string import ascii_lowercase
 from typing import Any
 
 from tier_local.data.cells import has_value, parse_cell
-from tier_local.data.layout import PATIENT_COLUMNS, Columns, Header, simplify_name
+from tier_local.data.layout import PATIENT_COLUMNS, Columns, Header, get_nested, simplify_name
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 
@@ -51,7 +52,14 @@ _TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
 _PREFERENCE_LABELS = frozenset(("label", "ktotag"))
 """The columns in which TRL and LLaMA-Factory mark a completion as good or bad."""
-_MEDIA_COLUMNS = frozenset(("image", "images", "audio", "audios", "video", "videos"))
+_RESPONSE = "(?:response|completion|answer|output|text|summary|message|conversation)s?"
+_CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?chosen(?:-?{_RESPONSE})?")
+_CANDIDATE = re.compile(f"({_RESPONSE})-?[a-k0-9]")
+_MEDIA_NAME = re.compile(
+    "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?"
+)
+MEDIA_PLACEHOLDER = re.compile("<(?:image|audio|video)>")
+"""Where LLaVA and LLaMA-Factory insert a file into a prompt."""
 
 
 def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
@@ -99,7 +107,7 @@ def detect_columns(
 
     Raises:
         InvalidInputError: No row is readable, a named column is missing, or there are neither messages nor a
-            prompt and a completion. Or the file holds preference data, or conversations with images.
+            prompt and a completion. Or the file holds preference data, or prompts with images.
     """
     rows = Header(file).rows
     # Scan all rows, because files are often concatenated.
@@ -130,31 +138,110 @@ def detect_columns(
     return columns, tuple(dict.fromkeys(name for fields in rows for name in fields if name not in used))
 
 
+def is_media_field(name: object, value: Any) -> bool:
+    """Return whether a field holds an image, audio or video, or its location. An `image_id` does not."""
+    if not (_MEDIA_NAME.fullmatch(simplify_name(str(name))) and has_value(value)):
+        return False
+    return (cell := parse_cell(value)) != [] and not isinstance(cell, bool)
+
+
 def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) -> None:
     """Refuse formats whose other columns change what the prompt or the completion means."""
+    # Each check reads the file again, so it runs only if a name calls for it.
+    unused = {key for _, names in _read_unused(file, columns) for key in names}
+    if any(_CHOSEN.fullmatch(key) or _CANDIDATE.fullmatch(key) for key in unused):
+        _refuse_preference_pairs(file, columns, named)
+    if unused & _PREFERENCE_LABELS:
+        _refuse_rated_completions(file, columns, named)
+    if any(map(_MEDIA_NAME.fullmatch, unused)):
+        _refuse_media(file, columns)
+
+
+def _read_unused(file: RowFile, columns: Columns) -> Iterator[tuple[Mapping[str, Any], dict[str, str]]]:
+    """Yield each row with the names of its filled columns that have no role, by their simplified names."""
     used = {simplify_name(name.partition(".")[0]) for names in columns.values() for name in names}
-    # Beside other names than TRL's, a column of zeros and ones is more likely a class than a rating.
-    bad = ("false", "0", "0.0") if "messages" in columns or "completion" in used else ("false",)
     for fields in (row.fields for row in file.rows() if isinstance(row.fields, Mapping)):
         filled = {simplify_name(name): name for name, value in fields.items() if has_value(value)}
-        unused = filled.keys() - used
-        if {"chosen", "rejected"} <= unused and "completion" not in named:
-            raise InvalidInputError(
-                f"{file.path} holds preference pairs (chosen, rejected), and preference training is not "
-                "supported; to learn only the chosen completions, pass --column completion=chosen"
-            )
-        for name in sorted(filled[each] for each in unused & _PREFERENCE_LABELS):
-            if columns.keys() & {"messages", "completion"} and str(fields[name]).casefold() in bad:
+        yield fields, {key: name for key, name in filled.items() if key not in used}
+
+
+def _simplify_columns(columns: Columns, role: str) -> set[str]:
+    return {simplify_name(name.partition(".")[0]) for name in columns.get(role, ())}
+
+
+def _refuse_preference_pairs(file: RowFile, columns: Columns, named: Columns) -> None:
+    """Refuse rows with a chosen and a rejected completion, or with two among which a label chooses."""
+    if "completion" in named:
+        return
+    has_target = columns.keys() & {"messages", "labels", "note"} or (
+        _simplify_columns(columns, "completion") - {"label"}
+    )
+    for _, unused in _read_unused(file, columns):
+        for key in filter(_CHOSEN.fullmatch, unused):
+            if rejected := unused.get(key.replace("chosen", "rejected")):
                 raise InvalidInputError(
-                    f"{file.path} holds preference data: its column {name!r} marks some completions as bad, "
-                    "and they would be learnt as good ones; remove those rows, or rename the column if it "
-                    "means something else"
+                    f"{file.path} holds preference pairs ({unused[key]}, {rejected}), and preference "
+                    "training is not supported; to learn only the chosen completions, pass --column "
+                    f"completion={unused[key]}"
                 )
-        for name in sorted(filled[each] for each in unused & _MEDIA_COLUMNS):
-            if "messages" in columns and parse_cell(fields[name]) != []:
+        candidates = {name: found[1] for key, name in unused.items() if (found := _CANDIDATE.fullmatch(key))}
+        if not has_target and len(candidates) == 2 and len(set(candidates.values())) == 1:
+            raise InvalidInputError(
+                f"{file.path} seems to hold preference pairs ({', '.join(candidates)}), and preference "
+                "training is not supported; name the column to learn with --column completion=NAME"
+            )
+
+
+def _refuse_rated_completions(file: RowFile, columns: Columns, named: Columns) -> None:
+    """Refuse completions that another column marks as good or bad, as for KTO."""
+    if not columns.keys() & {"messages", "completion"}:
+        return
+    ratings: dict[str, set[str]] = {}
+    for fields, unused in _read_unused(file, columns):
+        for name in (unused[key] for key in unused.keys() & _PREFERENCE_LABELS):
+            ratings.setdefault(name, set()).add(str(fields[name]).strip().casefold().removesuffix(".0"))
+    # Beside other names than TRL's, a column of zeros and ones may be a class, which the user can confirm.
+    is_trl = "messages" in columns or "completion" in _simplify_columns(columns, "completion")
+    for name, values in sorted(ratings.items()):
+        if values & ({"false", "0", "-1"} if is_trl else {"false"}):
+            raise InvalidInputError(
+                f"{file.path} holds preference data: its column {name!r} marks some completions as bad, "
+                "and they would be learnt as good ones; remove those rows, or rename the column if it "
+                "means something else"
+            )
+        if len(values) == 2 and not named.keys() & {"messages", "completion"}:
+            role = "messages" if "messages" in columns else "completion"
+            raise InvalidInputError(
+                f"{file.path} seems to hold preference data: if its column {name!r} marks some completions "
+                "as bad, remove those rows, or they would be learnt as good ones. If it means something "
+                f"else, pass --column {role}={columns[role][0]}"
+            )
+
+
+def _refuse_media(file: RowFile, columns: Columns) -> None:
+    """Refuse prompts about an image, audio or video. A report that only lies beside its image is fine."""
+    prompt_names = _simplify_columns(columns, "prompt")
+    for fields, unused in _read_unused(file, columns):
+        for key, name in unused.items():
+            if not ((found := _MEDIA_NAME.fullmatch(key)) and is_media_field(name, fields[name])):
+                continue
+            prompts = [get_nested(fields, each) for each in columns.get("prompt", ())]
+            material = [
+                get_nested(fields, each) for role in ("input", "context") for each in columns.get(role, ())
+            ]
+            requests = {"question"} if found["location"] else {"question", "prompt", "instruction", "query"}
+            if (
+                "messages" in columns
+                or any(
+                    isinstance(each, list) and any(isinstance(turn, Mapping) for turn in each)
+                    for each in prompts
+                )
+                or MEDIA_PLACEHOLDER.search(str([prompts, material]))
+                or (prompt_names & requests and not any(map(has_value, material)))
+            ):
                 raise InvalidInputError(
-                    f"{file.path} has conversations with {name}, but a language task learns only text; "
-                    "remove that column if the text stands on its own"
+                    f"{file.path} has prompts with images, audio or video in its column {name!r}, but a "
+                    "language task learns only text; remove that column if the text stands on its own"
                 )
 
 

@@ -27,7 +27,13 @@ from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.fields import convert_to_json
 from tier_local.kinds.language.chat_templates import join_reasoning
-from tier_local.kinds.language.columns import describe_format, detect_columns, resolve_roles
+from tier_local.kinds.language.columns import (
+    MEDIA_PLACEHOLDER,
+    describe_format,
+    detect_columns,
+    is_media_field,
+    resolve_roles,
+)
 from tier_local.kinds.language.multiple_choice import (
     OptionParser,
     format_question,
@@ -410,9 +416,13 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
     role, content = (
         next((message[key] for key in keys if key in message), None) for keys in (_ROLE_KEYS, _CONTENT_KEYS)
     )
-    if message.get("images") or (isinstance(content, list) and any(map(_is_media, content))):
-        raise InvalidRecordError(field, "images, audio and video in messages are not supported")
     turn = _turn(role, content)
+    if (
+        any(is_media_field(key, value) for key, value in message.items())
+        or (isinstance(content, list) and any(map(_is_media, content)))
+        or (turn["role"] == "user" and MEDIA_PLACEHOLDER.search(str(content)))
+    ):
+        raise InvalidRecordError(field, "images, audio and video in messages are not supported")
     is_learnt = turn["role"] == "assistant"
     if turn["role"] in ("tool", "function") or any(map(message.get, _TOOL_KEYS)):
         raise InvalidRecordError(field, "tool calls and their results are not supported")

@@ -85,6 +85,7 @@ def test_content_may_be_a_list_of_parts(tmp_path: Path) -> None:
 
 PAIR = {"prompt": "Why?", "chosen": "So.", "rejected": "No idea."}
 RATED = {"prompt": "Why?", "completion": "So."}
+RESPONSE = {"prompt": "Why?", "response": "So."}
 
 
 @pytest.mark.parametrize(
@@ -97,6 +98,17 @@ RATED = {"prompt": "Why?", "completion": "So."}
         ({"instruction": "Why?", "output": "So.", "kto_tag": False}, None, "'kto_tag'"),
         ({"messages": MESSAGES, "kto_tag": False}, None, "preference"),
         ({"messages": MESSAGES, "images": []}, {"messages": MESSAGES, "images": ["x.png"]}, "images"),
+        (RESPONSE | {"label": 1}, RESPONSE | {"label": 0}, "preference"),
+        (RESPONSE | {"label": "good"}, RESPONSE | {"label": "bad"}, "preference"),
+        (RATED | {"label": 1}, RATED | {"label": -1}, "preference"),
+        ({"prompt": "Why?", "chosen_response": "So.", "rejected_response": "No."}, None, "preference"),
+        ({"prompt": "Why?", "response_a": "So.", "response_b": "No.", "label": "a"}, None, "preference"),
+        ({"prompt": "Why?", "response_0": "So.", "response_1": "No.", "better": 0}, None, "preference"),
+        ({"images": ["x.png"], "prompt": MESSAGES[:1], "completion": MESSAGES[1:]}, None, "images"),
+        ({"image": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
+        ({"img_name": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
+        ({"image_path": "x.png", "messages": MESSAGES}, None, "images"),
+        ({"images": ["x.png"], "instruction": "Why?", "input": "<image>", "output": "So."}, None, "images"),
     ],
 )
 def test_data_that_would_be_learnt_wrongly_is_refused(
@@ -111,6 +123,34 @@ def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
     assert convert_row(tmp_path, {"messages": MESSAGES, "images": "[]"}, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, RATED | {"label": True}, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, {"text": "Why?", "label": "0"}, CHAT)["messages"][1]["content"] == "0"
+
+
+def test_a_named_completion_may_have_a_class_beside_it(tmp_path: Path) -> None:
+    rows = [RESPONSE | {"label": label} for label in (0, 1)]
+    assert convert_row(tmp_path, rows[0], CHAT, "completion=response", beside=rows[1]) == {
+        "messages": MESSAGES
+    }
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        RATED | {"image_id": "x"},
+        RATED | {"image_path": "x.png"},
+        RATED | {"video": True},
+        RATED | {"answer_1": "So.", "answer_2": "Thus."},
+        {"image": "x.png", "text": "Why?", "label": "So."},
+        {"text": "Why?", "label": "So.", "chosen_drug": "a", "rejected_drug": "b"},
+    ],
+)
+def test_ordinary_tables_are_not_taken_for_images_or_preferences(tmp_path: Path, row: Any) -> None:
+    assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
+
+
+@pytest.mark.parametrize("change", [{"image": "x.png"}, {"audio_url": "x.wav"}, {"content": "<image>\nWhy?"}])
+def test_a_message_that_refers_to_an_image_is_rejected(tmp_path: Path, change: Any) -> None:
+    with pytest.raises(InvalidRecordError, match="images"):
+        convert_row(tmp_path, {"messages": [MESSAGES[0] | change, MESSAGES[1]]}, CHAT)
 
 
 @pytest.mark.parametrize(
