@@ -9,6 +9,7 @@ Shapes: B batch size, T sequence length, H hidden size, N selected positions, V 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import torch
+from safetensors import safe_open
 
 from contracts.task.base_model import Precision
 from contracts.task.compatibility import Feature, find_conflict
@@ -26,7 +28,7 @@ from tier_local.models import packing
 from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.float32_copy import find_float32_copy
 from tier_local.models.mapped_weights import exempt_from_memory_limit
-from tier_local.models.model_files import CONFIG_FILE
+from tier_local.models.model_files import CONFIG_FILE, list_model_files
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -144,6 +146,21 @@ def load_model_for_merging(folder: Path, precision: Precision) -> PreTrainedMode
         model = _from_pretrained(folder, device_map={"": "cpu"}, **build_precision_options(folder, precision))
     _dequantize(model)
     return model
+
+
+def load_unused_tensors(folder: Path) -> dict[str, Tensor]:
+    """Return the tensors of a checkpoint that its class does not load, such as a multi-token predictor's."""
+    auto_class = resolve_auto_class(load_config(folder))
+    model, loading_info = load_checkpoint(folder, auto_class, dtype="auto", device_map={"": "cpu"})
+    # Transformers leaves those that the class expects to find out of its report.
+    ignored, own = model._keys_to_ignore_on_load_unexpected or (), model.state_dict().keys()
+    tensors = {}
+    for file in (name for name in list_model_files(folder) if name.endswith(".safetensors")):
+        with safe_open(folder / file, framework="pt") as weights:
+            for name in set(weights.keys()) - own:
+                if name in loading_info["unexpected_keys"] or any(re.search(each, name) for each in ignored):
+                    tensors[name] = weights.get_tensor(name)
+    return tensors
 
 
 def _dequantize(model: Any) -> None:

@@ -51,6 +51,7 @@ SMALL_FILES = (
 )
 _TOKENIZER_FILES = (TOKENIZER_FILE, "tokenizer.model", "vocab.json", "vocab.txt")
 _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")
+_WEIGHTS = re.compile(r".*\.(safetensors|bin|pt|pth|ckpt|h5|msgpack|onnx|gguf)(\.index\.json)?")
 _LICENCES = re.compile(r"(licen[cs]e|notice|copying|use_policy)\b", re.IGNORECASE)
 _LFS_POINTER = b"version https://git-lfs"
 _HASH_CACHE_FILE = ".checked.json"
@@ -80,6 +81,14 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
             f"{IMAGE_PROCESSOR_FILE}"
         )
     return tuple(sorted((*weights, *small)))
+
+
+def list_companion_files(folder: Path) -> list[Path]:
+    """Return all of a cached model's files that are neither weights, in any format, nor the cache's own."""
+    files = sorted(filter(Path.is_file, folder.iterdir()))
+    return [
+        each for each in files if not (_WEIGHTS.fullmatch(each.name) or _BOOKKEEPING.fullmatch(each.name))
+    ]
 
 
 def compute_model_digest(folder: Path) -> str:

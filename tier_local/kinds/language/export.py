@@ -47,7 +47,7 @@ from tier_local.kinds.export_check import (
     require_same_outputs,
 )
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.kinds.language.generation import build_label_bias
+from tier_local.kinds.language.generation import build_label_bias, compute_prefix_offsets
 from tier_local.kinds.model_card import escape_markdown, format_transformers_usage, write_model_card
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import (
@@ -55,8 +55,9 @@ from tier_local.models.language_model import (
     load_model,
     load_model_as_stored,
     load_model_for_merging,
+    load_unused_tensors,
 )
-from tier_local.models.model_files import PROCESSOR_TEMPLATE_FILE, SMALL_FILES, copy_licences
+from tier_local.models.model_files import PROCESSOR_TEMPLATE_FILE, copy_licences, list_companion_files
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.training.adapters import attach, ignore_peft_warnings
 
@@ -65,6 +66,14 @@ _PROBE = "Is 38.5 °C a fever?"
 _TEXT = "\ufdd1"
 """Stands for the user's text in the card's messages. A Unicode noncharacter."""
 _MAX_PROBED_TOKENS = 8
+_JOIN_TEXT_PARTS = (
+    "{% set joined = namespace(messages=[]) %}{% for message in messages %}"
+    "{% set parts = message['content'] %}{% if parts is sequence and parts is not string "
+    "and not parts | rejectattr('type', 'eq', 'text') | list %}"
+    "{% set message = dict(message, content=parts | map(attribute='text') | join('\\n')) %}{% endif %}"
+    "{% set joined.messages = joined.messages + [message] %}{% endfor %}{% set messages = joined.messages %}"
+)
+"""Starts a template. Servers give a vision-language model even plain text as a list of content parts."""
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
 
 text = "Your prompt"
@@ -97,8 +106,9 @@ def export_model(
     """
     is_merged, tokenizer = options.base is None, load_tokenizer(model_folder)
     encoder = Encoder(tokenizer, spec.data)
-    tokenizer.chat_template = _build_chat_template(tokenizer, encoder)
     published = load_model_as_stored(model_folder)
+    takes_parts = encoder.chat_template is None or published.config.get_text_config() is not published.config
+    tokenizer.chat_template = _build_chat_template(tokenizer, encoder, takes_parts)
     generation = _build_generation_config(published.generation_config, tokenizer, encoder, options)
     is_rounded = is_merged and spec.base_model.precision == "float32" and published.dtype != torch.float32
     del published
@@ -111,7 +121,7 @@ def export_model(
             _write_adapter(spec, tensors, options, folder)
         tokenizer.save_pretrained(folder)
         generation.save_pretrained(folder)
-        _verify_tokens(folder, encoder, messages)
+        _verify_tokens(folder, encoder, messages, takes_parts)
         _verify_outputs(spec, tensors, model_folder, options, folder, encoder)
 
     is_written = False
@@ -159,6 +169,7 @@ def _write_merged(
         raise InvalidInputError(
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )
+    unused = load_unused_tensors(model_folder)
     base = load_model_for_merging(model_folder, spec.base_model.precision)
     if dtype is not None:
         base.to(dtype)
@@ -170,11 +181,11 @@ def _write_merged(
     model = module if isinstance(spec.adapter, FullFineTuning) else module.merge_and_unload()
     # The published one may be invalid, and the export replaces it.
     model.generation_config = GenerationConfig()
-    model.save_pretrained(folder)
-    # A processor would prefer its own template file to the one used in training.
-    for name in set(SMALL_FILES) - {PROCESSOR_TEMPLATE_FILE}:
-        if (model_folder / name).is_file() and not (folder / name).exists():
-            shutil.copyfile(model_folder / name, folder / name)
+    model.save_pretrained(folder, state_dict=model.state_dict() | unused)
+    # A processor would prefer its own template file to the one used in training. The card comes last.
+    for file in list_companion_files(model_folder):
+        if file.name not in (PROCESSOR_TEMPLATE_FILE, "README.md") and not (folder / file.name).exists():
+            shutil.copyfile(file, folder / file.name)
 
 
 def _untie_head(model: Any) -> None:
@@ -223,13 +234,15 @@ def _end_labels(encoder: Encoder, stop_token_ids: list[int]) -> list[list[int]]:
     return [[*label] if [label[-1]] == stop else [*label, *stop] for label in encoder.label_token_ids]
 
 
-def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder) -> str:
+def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, takes_parts: bool) -> str:
     """Return a chat template that makes other tools produce the same tokens as in training."""
     if isinstance(encoder.data, TextData):
-        template = "{{ messages[-1]['content'] }}"
+        # The sum fails for a list with an image, which would otherwise be printed.
+        template = "{{ messages[-1]['content'] + '' }}"
     else:
         plain = "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
         template = encoder.chat_template or plain
+    template = _JOIN_TEXT_PARTS + template if takes_parts else template
     prompt_ids = tokenizer.apply_chat_template(
         [{"role": "user", "content": _PROBE}],
         chat_template=template,
@@ -291,7 +304,7 @@ def _describe_generation(encoder: Encoder) -> str:
     return text
 
 
-def _verify_tokens(folder: Path, encoder: Encoder, messages: list[dict[str, str]]) -> None:
+def _verify_tokens(folder: Path, encoder: Encoder, messages: list[dict[str, str]], takes_parts: bool) -> None:
     """Load an export's tokenizer as its card says, and compare its prompts with the trainer's."""
     tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     for (first, *later), expected in _encode_probes(tokenizer, encoder):
@@ -299,9 +312,11 @@ def _verify_tokens(folder: Path, encoder: Encoder, messages: list[dict[str, str]
             each | {"content": each["content"].replace(_TEXT, first.content)} for each in messages
         ]
         conversation += [{"role": each.role, "content": each.content} for each in later]
-        found = tokenizer.apply_chat_template(conversation, add_generation_prompt=True, return_dict=False)
-        if found != expected.tolist():
-            raise ExportMismatchError(folder, "its token ids")
+        in_parts = [each | {"content": [{"type": "text", "text": each["content"]}]} for each in conversation]
+        for form in (conversation, in_parts) if takes_parts else (conversation,):
+            found = tokenizer.apply_chat_template(form, add_generation_prompt=True, return_dict=False)
+            if found != expected.tolist():
+                raise ExportMismatchError(folder, "its token ids")
 
 
 def _encode_probes(
@@ -340,6 +355,7 @@ def _verify_outputs(
     untrained_TV = _compute_logits(trainer.module, rows)
     trainer.load(tensors)
     trained_TV = _compute_logits(trainer.module, rows)
+    branches = list(_score_branches(trainer.module, prompt, encoder, options))
     # Two large models may not fit into memory together.
     del trainer
     gc.collect()
@@ -360,7 +376,7 @@ def _verify_outputs(
         rounded_untrained=rounded_TV,
         is_noisy=precision != "float32",
     )
-    if not (labels := encoder.label_token_ids):
+    if not encoder.label_token_ids:
         return
 
     config = GenerationConfig.from_pretrained(folder, local_files_only=True)
@@ -372,12 +388,27 @@ def _verify_outputs(
     )
     if (response := output_1T[0, len(prompt) :].tolist()) not in ended:
         raise ExportMismatchError(folder, "its labels")
-    if max(map(len, labels)) == 1:
-        scores_S = trained_TV[-1, [label for (label,) in labels]].numpy()
-        scores_S = scores_S if options.label_offsets is None else scores_S + options.label_offsets
-        margin = (FLOAT32_TOLERANCE if is_exact else ROUNDED_TOLERANCE) * float(trained_TV[-1].abs().max())
-        if scores_S[ended.index(response)] < scores_S.max() - margin:
+    margin = (FLOAT32_TOLERANCE if is_exact else ROUNDED_TOLERANCE) * float(trained_TV[-1].abs().max())
+    for scores in branches:
+        best = max(scores, key=scores.__getitem__)
+        if scores[chosen := tuple(response[: len(best)])] < scores[best] - margin:
             raise ExportMismatchError(folder, "its labels")
+        if chosen != best:
+            # Rounding has decided a close case.
+            return
+
+
+def _score_branches(
+    model: Any, prompt: list[int], encoder: Encoder, options: ExportOptions
+) -> Iterator[dict[tuple[int, ...], float]]:
+    """Choose a label greedily, and yield the score of each longer prefix wherever the labels branch."""
+    offsets = compute_prefix_offsets(encoder.label_token_ids, options.label_offsets)
+    prefix: tuple[int, ...] = ()
+    while scores := {each: offset for each, offset in offsets.items() if each[:-1] == prefix}:
+        if len(scores) > 1:
+            logits_V = _compute_logits(model, [[*prompt, *prefix]])[-1]
+            yield (scores := {each: offset + float(logits_V[each[-1]]) for each, offset in scores.items()})
+        prefix = max(scores, key=scores.__getitem__)
 
 
 @torch.inference_mode()

@@ -96,6 +96,18 @@ def generate_completions(
     return completions
 
 
+def compute_prefix_offsets(
+    labels: Sequence[Sequence[int]], offsets_S: NDArray[np.float64] | None
+) -> dict[tuple[int, ...], float]:
+    """Return the offset of each prefix of the labels' tokens: the logarithm of its labels' mean odds."""
+    odds_S = np.exp(np.zeros(len(labels)) if offsets_S is None else offsets_S.clip(-_MAX_OFFSET, _MAX_OFFSET))
+    branches = defaultdict[tuple[int, ...], list[float]](list)
+    for tokens, odds in zip(labels, odds_S, strict=True):
+        for length in range(1, len(tokens) + 1):
+            branches[tuple(tokens[:length])].append(odds)
+    return {prefix: float(np.log(np.mean(odds))) for prefix, odds in branches.items()}
+
+
 def build_label_bias(
     labels: Sequence[Sequence[int]], offsets_S: NDArray[np.float64] | None = None
 ) -> list[list[Any]]:
@@ -107,14 +119,10 @@ def build_label_bias(
         labels: The token ids of each label. None may be a prefix of another.
         offsets_S: A site's offset for each label's logit. Labels that share a token give it their mean odds.
     """
-    odds_S = np.exp(np.zeros(len(labels)) if offsets_S is None else offsets_S.clip(-_MAX_OFFSET, _MAX_OFFSET))
-    branches = defaultdict[tuple[int, ...], list[float]](list)
-    for tokens, odds in zip(labels, odds_S, strict=True):
-        for length in range(1, len(tokens) + 1):
-            branches[tuple(tokens[:length])].append(odds)
+    offsets = compute_prefix_offsets(labels, offsets_S)
     biases: dict[tuple[int, ...], float] = {}
-    for prefix in sorted(branches, key=len):
+    for prefix in sorted(offsets, key=len):
         # Going on with a label must beat starting another. `generate` adds the biases of all suffixes.
-        total = _LABEL_BIAS * len(prefix) + float(np.log(np.mean(branches[prefix])))
+        total = _LABEL_BIAS * len(prefix) + offsets[prefix]
         biases[prefix] = total - sum(biases.get(prefix[start:], 0.0) for start in range(1, len(prefix)))
     return [[list(prefix), bias] for prefix, bias in biases.items()]

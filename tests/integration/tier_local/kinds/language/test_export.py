@@ -11,6 +11,7 @@ import numpy as np
 import peft
 import pytest
 import torch
+from safetensors.torch import load_file, save_file
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
 
 from contracts.adapter.manifest import Manifest
@@ -184,10 +185,14 @@ def test_vision_language_model_is_exported_whole_as_its_published_class(family: 
     (published := AutoModelForImageTextToText.from_config(config)).save_pretrained(base)
     make_tokenizer().save_pretrained(base)
     (base / "preprocessor_config.json").write_text('{"size": 28}')
+    # Qwen3.5's class knows this tensor and skips it; the others report it as unexpected.
+    weights = load_file(base / "model.safetensors") | {"mtp.fc.weight": torch.ones(2, 3)}
+    save_file(weights, base / "model.safetensors", {"format": "pt"})
     source = model_cache.resolve_source(str(base), cache := tmp_path / "cache")
     cached = model_cache.find(
         model_cache.pin_digest(BaseModelSpec(source=source, digest=ZERO_DIGEST), cache), cache
     )
+    (cached / "tekken.json").write_text("{}")
     trained = Trained(WEIGHTS[0], cached)
     adapter.mkdir()
     export_model(trained.spec, trained.tensors, cached, ExportOptions(str(base)), adapter)
@@ -197,6 +202,41 @@ def test_vision_language_model_is_exported_whole_as_its_published_class(family: 
         torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
     assert count_parameters(merged) == count_parameters(base)
     assert (merged / "preprocessor_config.json").read_text() == '{"size": 28}'
+    assert load_file(merged / "model.safetensors").keys() == weights.keys()
+    assert (merged / "tekken.json").is_file()
+
+
+@pytest.mark.parametrize("data", [{"kind": "text"}, {"kind": "chat", "template": "plain"}])
+def test_the_template_takes_text_in_parts_as_a_server_passes_it(
+    data: dict[str, str], model: Path, tmp_path: Path
+) -> None:
+    trained = Trained(WEIGHTS[0], model)
+    export_model(
+        changed(trained.spec, data=data | {"max_tokens": 64}),
+        trained.tensors,
+        model,
+        ExportOptions("x"),
+        tmp_path,
+    )
+    tokenizer, parts = load_tokenizer(tmp_path), [{"type": "text", "text": each} for each in "ab"]
+
+    def render(content: Any) -> str:
+        return str(tokenizer.apply_chat_template([{"role": "user", "content": content}], tokenize=False))
+
+    assert render(parts) == render("a\nb")
+    with pytest.raises(TypeError):
+        render([*parts, {"type": "image"}])
+
+
+def test_an_export_that_writes_another_long_label_gets_no_card(
+    model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trained, original = Trained(WEIGHTS[0], model), export.build_label_bias
+    data = {"kind": "choices", "template": "plain", "labels": ["grade 1", "grade 2"], "max_tokens": 64}
+    monkeypatch.setattr(export, "build_label_bias", lambda labels, offsets: original(labels, -offsets))
+    options = ExportOptions("x", label_offsets=np.array([0, 50.0]))
+    with pytest.raises(JobFailedError, match="labels"):
+        export_model(changed(trained.spec, data=data), trained.tensors, model, options, tmp_path)
 
 
 def test_card_loads_an_adapters_base_in_the_precision_of_training(model: Path, tmp_path: Path) -> None:
