@@ -41,7 +41,8 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
     """Return the name of the `AutoModel…` class that loads a model with this configuration.
 
     Raises:
-        InvalidInputError: The model neither is nor contains a causal language model, or has an encoder.
+        InvalidInputError: The model neither is nor contains a causal language model, has an encoder, or
+            was published as another class, such as one with a classification head.
     """
     from transformers.models.auto.modeling_auto import (
         MODEL_FOR_CAUSAL_LM_MAPPING,
@@ -61,10 +62,28 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
     causal = MODEL_FOR_CAUSAL_LM_MAPPING.get(type(config), None)
     multimodal = MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING.get(type(config), None)
     if causal and (multimodal in (None, causal) or causal.__name__ in (config.architectures or ())):
+        _require_published_class(config, causal.__name__)
         return "AutoModelForCausalLM"
     if multimodal and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING:
+        _require_published_class(config, multimodal.__name__)
         return "AutoModelForImageTextToText"
     raise InvalidInputError(f"{config.model_type} is not a causal language model in Transformers")
+
+
+def _require_published_class(config: PretrainedConfig, loaded: str) -> None:
+    """Refuse a model that would be loaded as another class than its own, which no adapter would then fit."""
+    import transformers
+
+    if loaded in (published := config.architectures or ()):
+        return
+    # Other names, such as LLaMAForCausalLM, are legacy spellings.
+    for name in sorted(set(published).intersection(dir(transformers))):
+        # Transformers itself loads some as a sibling with the same tensors, such as Mistral as Ministral.
+        if not (name.endswith("ForCausalLM") and loaded.endswith("ForCausalLM")):
+            raise InvalidInputError(
+                f"the model was published as {name}, which cannot be trained whole as a language model; use "
+                f"a version of it that is a {loaded}"
+            )
 
 
 def is_quantized(config: PretrainedConfig) -> bool:

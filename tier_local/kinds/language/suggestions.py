@@ -32,9 +32,10 @@ from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import DraftRequest
 from tier_local.kinds.features import round_shares
 from tier_local.kinds.language.chat_templates import split_reasoning
-from tier_local.kinds.language.encoding import Encoder
+from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.kinds.language.untrained_tokens import find_untrained_tokens
+from tier_local.kinds.language.windows import plan_windows
 from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.model_size import (
     count_parameters,
@@ -111,6 +112,23 @@ class _DatasetStats:
         return next(iter(self.systems.count_patients()))
 
 
+@dataclass(frozen=True)
+class _Sample:
+    """Tokenized records from all over a dataset.
+
+    Attributes:
+        encoder: Has the task's `data` section, without a token limit.
+        examples: The records, at their full length.
+        lengths: For each patient, the tokens of the longest record and of its prompt.
+        added_tokens: The tokenizer's added tokens that enough patients' records contain.
+    """
+
+    encoder: Encoder
+    examples: list[Example]
+    lengths: list[tuple[int, int]]
+    added_tokens: set[int]
+
+
 def suggest_settings(request: DraftRequest) -> Settings:
     """Return the keys of a draft that suit the model and the data.
 
@@ -162,23 +180,22 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
         stats.add(conversation, conversation.patient or number)
     require_enough_patients(len(stats.records), rejected)
     try:
-        data, lengths, used = _sample_lengths(stats, "model", tokenizer, layouts)
+        sample = _sample_records(stats, "model", tokenizer, layouts)
     except InvalidInputError as error:
         if stats.reasoning and tokenizer.chat_template is not None:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
-        data, lengths, used = _sample_lengths(stats, "plain", tokenizer, layouts)
-    tokens, prompt_lengths = np.array(lengths).T
+        sample = _sample_records(stats, "plain", tokenizer, layouts)
+    data, (tokens, prompt_lengths) = sample.encoder.data, np.array(sample.lengths).T
     needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
     is_small = len(needed) < 100 * MIN_PATIENTS
     longest = _TOKENS_HEADROOM * find_shared_maximum(needed) if is_small else np.percentile(needed, 99)
     rounded = math.ceil(longest / _TOKENS_STEP) * _TOKENS_STEP
     max_tokens = min(rounded, get_context_length(model) or _UNLIMITED_TOKENS)
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
-    if (fitting := np.mean(tokens <= max_tokens)) < _MIN_COVERAGE:
-        section["too_long"], effect = ("cut", "truncated") if data.labels else ("split", "split into windows")
-        request.warn(
-            f"only {fitting:.0%} of the patients' records fit into {max_tokens} tokens; others are {effect}"
-        )
+    if is_common := bool(np.mean(tokens <= max_tokens) < _MIN_COVERAGE):
+        section["too_long"] = "cut" if data.labels else "split"
+    if message := _describe_long_records(sample, max_tokens, get_context_length(model), is_common=is_common):
+        request.warn(message)
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
@@ -192,7 +209,7 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
         file, layout = next(iter(layouts.items()))
         section["trainer_roles"] = layout.trainer_roles
         section["trainer_types"] = infer_column_types(file, layout.trainer_roles) or None
-    untrained = find_untrained_tokens(model, used)
+    untrained = find_untrained_tokens(model, sample.added_tokens)
     return {
         "hospital_size": sum_records(stats.records),
         "data": section,
@@ -200,19 +217,40 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
     }
 
 
-def _sample_lengths(
+def _describe_long_records(
+    sample: _Sample, max_tokens: int, context_length: int | None, *, is_common: bool
+) -> str | None:
+    """Say what becomes of the records that exceed `max_tokens`; None if they are few and nothing is lost."""
+    long = [each for each in sample.examples if sample.encoder.count_tokens(each) > max_tokens]
+    remedy = "use a model with a longer context" if max_tokens == context_length else "raise data.max_tokens"
+    if not sample.encoder.data.labels:
+        skipped = sum(not plan_windows(each.loss_mask, max_tokens) for each in long)
+        effect = f"{len(long) - skipped} are split into windows and {skipped} skipped"
+        if skipped:
+            effect += f", because their prompts leave no room. To keep them, shorten the prompts or {remedy}"
+    elif is_common:
+        skipped, effect = 0, f"they are truncated. To read them whole, {remedy}"
+    else:
+        skipped = len(long)
+        effect = f'they are skipped. To keep them, {remedy}, or truncate them with data.too_long = "cut"'
+    if not (skipped or is_common):
+        return None
+    return (
+        f"{len(long)} of {len(sample.examples)} sampled records do not fit into {max_tokens} tokens; {effect}"
+    )
+
+
+def _sample_records(
     stats: _DatasetStats,
     template: Literal["model", "plain"],
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, ConversationLayout],
-) -> tuple[LanguageData, list[tuple[int, int]], set[int]]:
-    """Build the `data` section; also return each sampled patient's longest lengths, and common added tokens.
-
-    The lengths are those of a record and of its prompt.
-    """
+) -> _Sample:
+    """Build the `data` section, and tokenize a sample of the records with it."""
     data = _build_data_spec(stats, template)
     encoder, reader = Encoder(tokenizer, data), RecordReader(data)
     longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
+    examples = []
     stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(tokenizer.added_tokens_decoder)
     for number, conversation in enumerate(_conversations(layouts, Counter())):
         patient = conversation.patient or number
@@ -224,12 +262,13 @@ def _sample_lengths(
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
             continue
+        examples.append(example)
         prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
         longest[patient] = max(longest.get(patient, (0, 0)), (encoder.count_tokens(example), prompt_length))
         for token in added.intersection(example.input_ids.tolist()):
             used.add(token, patient)
     require_enough_patients(len(longest), rejected)
-    return data, list(longest.values()), used.find_shared()
+    return _Sample(encoder, examples, list(longest.values()), used.find_shared())
 
 
 def _conversations(

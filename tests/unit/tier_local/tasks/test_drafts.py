@@ -1,6 +1,7 @@
 """Generated drafts fit the model and the data, and never quote a value unique to one record."""
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -8,6 +9,7 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
+from transformers import LlamaConfig
 
 import collegium
 from contracts.task.base_model import FolderSource
@@ -17,6 +19,7 @@ from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.sizing import StepCost, estimate_step_cost
+from tier_local.models.auto_class import resolve_auto_class
 from tier_local.models.model_size import count_parameters, recommend_learning_rate, select_preset
 from tier_local.tasks.task import Task
 
@@ -107,6 +110,42 @@ def test_texts_longer_than_the_context_are_truncated(tmp_path: Path) -> None:
     rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(20)]
     data = make_draft(tmp_path, rows).data
     assert (data.kind, data.too_long, data.max_tokens) == ("choices", "cut", 512)
+
+
+def test_a_draft_counts_split_and_skipped_records_apart(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    sizes = [(600, 20)] * 3 + [(20, 600)] * 5 + [(20, 20)] * 12
+    rows = [
+        {"prompt": "a" * prompt, "completion": f"{number}" + "b" * rest}
+        for number, (prompt, rest) in enumerate(sizes)
+    ]
+    make_draft(tmp_path, rows)
+    assert "5 are split into windows and 3 skipped" in caplog.text
+
+
+def test_a_draft_reports_a_few_long_texts_as_skipped(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    rows = [
+        {"text": f"{number} " * (600 if number < 2 else 3), "label": "ab"[number % 2]} for number in range(40)
+    ]
+    assert make_draft(tmp_path, rows).data.too_long == "skip"
+    assert "2 of 40" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "is_refused"),
+    [
+        ("LlamaModel", True),
+        ("LlamaForSequenceClassification", True),
+        ("LLaMAForCausalLM", False),
+        ("MistralForCausalLM", False),
+    ],
+)
+def test_a_model_that_was_published_as_another_class_is_refused(name: str, is_refused: bool) -> None:
+    with pytest.raises(InvalidInputError, match=name) if is_refused else nullcontext():
+        resolve_auto_class(LlamaConfig(architectures=[name]))
 
 
 def test_rare_strata_are_not_listed(tmp_path: Path) -> None:
