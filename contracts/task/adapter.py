@@ -10,13 +10,9 @@ from contracts.spec_model import SpecModel
 LM_HEAD = "lm_head"
 """Among the target modules, a causal language model's output head, whatever its architecture calls it."""
 
-TargetModules = (
-    Literal["all_linear"]
-    | Annotated[
-        tuple[Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_.]{1,100}$")], ...],
-        Field(min_length=1, max_length=64),
-    ]
-)
+_ModuleName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_.]{1,100}$")]
+
+TargetModules = Literal["all_linear"] | Annotated[tuple[_ModuleName, ...], Field(min_length=1, max_length=64)]
 """``all_linear`` for a block's linear layers, or a list of it, ``lm_head`` and suffixes like ``q_proj``."""
 
 LayerIndices = (
@@ -64,9 +60,13 @@ class Lora(SpecModel):
 
 
 class Ia3(SpecModel):
-    """IA³ (arXiv:2205.05638): learned scaling vectors for keys, values and feed-forward activations."""
+    """IA³ (arXiv:2205.05638): learned scaling vectors for keys, values and feed-forward activations.
+
+    ``target_modules`` lists suffixes of other linear layers to scale instead, such as ``q_proj``.
+    """
 
     method: Literal["ia3"]
+    target_modules: Annotated[tuple[_ModuleName, ...], Field(max_length=64)] = ()
     layers_to_transform: LayerIndices = "all"
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.sanitize import sanitize_line
+from contracts.task.adapter import Ia3, Lora
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
@@ -29,7 +30,7 @@ from tier_local.kinds.base import DraftRequest
 from tier_local.kinds.fields import TARGET_ROLES
 from tier_local.kinds.registry import DEFAULT_KIND, load_drafter
 from tier_local.models import model_cache as models
-from tier_local.models.model_size import get_context_length
+from tier_local.models.model_size import build_empty_model, get_context_length
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.scripts import SCRIPT_TRAINER
 from tier_local.plugins.store import Plugin, install_plugin, read_wheel
@@ -132,7 +133,7 @@ def draft(
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
         model = model or config.name_model()
-    if start := SavedAdapter.read(Path(start_from)) if start_from else None:
+    if start := SavedAdapter.read(Path(start_from), warn=warn) if start_from else None:
         model = model or start.base_model
         if start.task is None and not model:
             raise InvalidInputError(f"{start_from} does not name its base model; pass --model")
@@ -205,8 +206,7 @@ def draft(
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
         settings = packaged.fit(settings) if packaged else settings
         task = Task(Draft.parse(settings).shorten().settings, cache)
-    if start is not None:
-        task.read_start()
+    _require_start_fits(task, folder)
     _report(task, warn)
     return task
 
@@ -273,6 +273,22 @@ def _continue_from(
         "behind them. Each hospital has to approve the task with `--accept-weights initial-adapter`."
     )
     return merge_settings({**settings, "adapter": adapter}, changes)
+
+
+def _require_start_fits(task: Task, model_folder: Path | None) -> None:
+    """Refuse an earlier adapter that building the task would refuse."""
+    # Reading one with a known task has compared the base models' digests.
+    if (start := task.read_start(warn=lambda _: None)) is None or start.task is not None:
+        return
+    # Imported late, because it needs torch.
+    from tier_local.training.adapters import outline_adapter
+
+    spec = Draft.parse(task.settings).to_spec()
+    if spec.data.tags.generates_text and model_folder is not None and isinstance(spec.adapter, Lora | Ia3):
+        # A language model can take minutes to load.
+        start.convert(spec.adapter, outline_adapter(spec.adapter, build_empty_model(model_folder)))
+    else:
+        start.convert(spec.adapter, task.load_kind().create_initial_adapter(spec))
 
 
 def _report(task: Task, warn: Callable[[str], None]) -> None:

@@ -1,6 +1,7 @@
 """A task on its author's machine: a draft, with the model cache that turns it into a spec."""
 
 import json
+import logging
 import tempfile
 import tomllib
 from collections.abc import Callable, Mapping
@@ -43,6 +44,8 @@ _PLUGIN_KEYS = ("training.learning_rate", "training.epochs", "training.batch_siz
 _SCRIPT_KEYS = ("adapter", "training.steps", "training.trainer_key_prefix")
 """These come from what a script did with the data."""
 _FILE_KEYS = ("public_texts", "start_from")
+
+logger = logging.getLogger("collegium.draft")
 
 
 class Task:
@@ -191,11 +194,11 @@ class Task:
             raise InvalidInputError(f"the data has no site column {columns['site']!r}")
         return checked
 
-    def read_start(self) -> SavedAdapter | None:
+    def read_start(self, warn: Callable[[str], None] = logger.warning) -> SavedAdapter | None:
         """Return the adapter that `start_from` names, if any, unless it is for another model."""
         if not self._draft.start_from:
             return None
-        start = SavedAdapter.read(Path(self._draft.start_from))
+        start = SavedAdapter.read(Path(self._draft.start_from), warn=warn)
         start.require_same_model(self._spec_without_noise.model_copy(update={"base_model": self._base_model}))
         return start
 

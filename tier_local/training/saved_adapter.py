@@ -4,8 +4,9 @@ It imports no torch, so a node can use it too. It never opens a pickle.
 """
 
 import json
+import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
@@ -28,6 +29,11 @@ from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.training.initial_adapter import LORA_A, derive_initial_adapter, is_derivable
 
 _LORA_B, _TOKEN_ROWS = ".lora_B.weight", ".token_adapter.trainable_tokens_delta"
+_MAGNITUDE, _EMBEDDING_A, _EMBEDDING_B = ".lora_magnitude_vector", ".lora_embedding_A", ".lora_embedding_B"
+_WRAPPERS = ("base_model", "model", "language_model")
+"""Parts of a tensor's name that depend on the class, and the version of Transformers, that loaded a model."""
+_TOWER = re.compile("vision|visual|audio|multi_modal")
+_HEAD = re.compile(r"^(lm_head|embed_out|output_projection|output|head)(?=\.|$)")
 _PICKLE_FILE = "adapter_model.bin"
 _BLOCK_INDEX = re.compile(r"\.(\d+)\.")
 _UNSUPPORTED_KEY = re.compile(
@@ -36,6 +42,8 @@ _UNSUPPORTED_KEY = re.compile(
 """Keys of PEFT's config for variants of LoRA in which the same tensors do something else."""
 _CHANGES_BASE_MODEL = ("pissa", "olora", "corda", "loftq", "lora_ga")
 _MERGE_ADVICE = "merge the adapter with PEFT's `merge_and_unload`, and use the result as the base model"
+
+logger = logging.getLogger("collegium.adapter")
 
 
 class _PeftConfig(BaseModel):
@@ -61,7 +69,7 @@ class SavedAdapter:
     Attributes:
         file: The file of its weights.
         settings: The `adapter` section of a task that could hold it.
-        tensors: Float32 arrays under a task's names. Those from PEFT may lack modules or have lower ranks.
+        tensors: Float32 arrays by name. Those from PEFT may differ from a task's until they are converted.
         base_model: Its base model as `--model` takes it, if that is known.
         task: The task that it was trained for, if that is known.
     """
@@ -73,18 +81,21 @@ class SavedAdapter:
     task: TaskSpec | None
 
     @classmethod
-    def read(cls, path: Path, spec: TaskSpec | None = None) -> Self:
+    def read(
+        cls, path: Path, spec: TaskSpec | None = None, *, warn: Callable[[str], None] = logger.warning
+    ) -> Self:
         """Read a PEFT folder, a run, or the file of either. Raises `InvalidInputError`.
 
         Args:
             path: The folder or file.
             spec: The task that it is meant for. A file without settings beside it must be of this task.
+            warn: Is told about tensors that are left out.
         """
         file = find_adapter_file(path)
         try:
             task = _read_task(file)
             if file.name == PEFT_WEIGHTS_FILE:
-                saved = cls(file, *_read_peft(file), task)
+                saved = cls(file, *_read_peft(file, warn), task)
             elif task := task or spec:
                 source, tensors = task.base_model.source, extract_adapter(task, mmap_copy(file))
                 saved = cls(file, task.adapter, tensors, None if source.kind == "none" else str(source), task)
@@ -133,7 +144,12 @@ class SavedAdapter:
         def refuse(problem: str, advice: str = "draft a task for it with --start-from") -> InvalidInputError:
             return InvalidInputError(f"the adapter {self.file} {problem}; {advice}")
 
-        own, factor = self.settings, 1.0
+        names = {_strip_wrappers(name): name for name in initial}
+        own, factor, saved = (
+            self.settings,
+            1.0,
+            {_strip_wrappers(name): each for name, each in self.tensors.items()},
+        )
         if own.method.removeprefix("rs") != adapter.method.removeprefix("rs"):
             raise refuse(f"uses {own.method}, but the task uses {adapter.method}")
         if isinstance(own, Lora) and isinstance(adapter, Lora):
@@ -143,14 +159,19 @@ class SavedAdapter:
                 raise refuse(f"has the rank {own.rank}, but the task has only {adapter.rank}")
             factor = own.scale / adapter.scale
             is_tied = sum(name.endswith(_TOKEN_ROWS) for name in initial) == 1
-            if is_tied and self.task is None and own.trainable_token_indices == "all":
-                # PEFT unties them, so that the embeddings and the head are trained apart.
-                raise refuse("has tied embeddings in modules_to_save", _MERGE_ADVICE)
+            is_whole = own.trainable_token_indices == "all" and self.file.name == PEFT_WEIGHTS_FILE
+            if is_tied and is_whole and not _drop_tied_head(saved):
+                raise refuse(
+                    "changes the embeddings and the head apart (by LoRA or modules_to_save, without "
+                    "ensure_weight_tying), but the base model ties them",
+                    f"{_MERGE_ADVICE}, with tie_word_embeddings set to false",
+                )
+            _merge_into_whole_weights(saved, {key: initial[name] for key, name in names.items()}, own)
         tensors = dict(initial)
-        for name, values in self.tensors.items():
-            if name not in initial:
+        for key, values in saved.items():
+            if (name := names.get(key)) is None:
                 advice = f"check the base model and the task's modules, or {_MERGE_ADVICE}"
-                raise refuse(f"has the tensor {quote(name)}, which the task lacks", advice)
+                raise refuse(f"has the tensor {quote(key)}, which the task lacks", advice)
             tensors[name] = _widen(name, values, initial[name], factor)
             if tensors[name].shape != initial[name].shape:
                 raise refuse(f"has another shape of {quote(name)} than the task", "check the base model")
@@ -177,7 +198,8 @@ def load_for_task(saved: SavedAdapter, spec: TaskSpec) -> Tensors:
         return saved.convert(spec.adapter, derive_initial_adapter(spec))
     zeros = {each.name: np.zeros(each.shape, np.float32) for each in spec.manifest.tensors}
     tensors = saved.convert(spec.adapter, zeros)
-    if missing := tensors.keys() - saved.tensors.keys():
+    own = set(map(_strip_wrappers, saved.tensors))
+    if missing := [name for name in tensors if _strip_wrappers(name) not in own]:
         raise InvalidInputError(f"the adapter {saved.file} lacks the task's tensor {quote(min(missing))}")
     return tensors
 
@@ -202,6 +224,39 @@ def adopt_lora_variant(config: Mapping[str, Any], rank: int, advice: str) -> dic
     }
 
 
+def _strip_wrappers(name: str) -> str:
+    return ".".join(part for part in name.split(".") if part not in _WRAPPERS)
+
+
+def _drop_tied_head(tensors: dict[str, FloatArray]) -> bool:
+    """Remove the head's tensors, and return whether they were copies of those of the embeddings."""
+    outside = sorted(
+        name
+        for name in tensors
+        if name.endswith((_TOKEN_ROWS, LORA_A, _LORA_B)) and not _BLOCK_INDEX.search(name)
+    )
+    head = [tensors.pop(name) for name in outside if _HEAD.match(name)]
+    embeddings = [tensors[name] for name in outside if name in tensors]
+    return len(head) == len(embeddings) and all(map(np.array_equal, head, embeddings))
+
+
+def _merge_into_whole_weights(tensors: dict[str, FloatArray], initial: Tensors, lora: Lora) -> None:
+    """Replace LoRA's factors by the merged weights, where the task trains those, such as in a pooler."""
+    suffixes = (".weight", _TOKEN_ROWS) if lora.trainable_token_indices == "all" else (".weight",)
+    for module in [name.removesuffix(LORA_A) for name in tensors if name.endswith(LORA_A)]:
+        if (name := next((module + each for each in suffixes if module + each in initial), None)) is None:
+            continue
+        weight = tensors.pop(module + _LORA_B) @ tensors.pop(module + LORA_A) * np.float32(lora.scale)
+        # The caller refuses any other shape.
+        if weight.shape == (base := tensors.get(name, initial[name])).shape:
+            weight += base
+        if (magnitude := tensors.pop(module + _MAGNITUDE, None)) is not None and magnitude.size == len(
+            weight
+        ):
+            weight *= (magnitude / np.linalg.norm(weight, axis=1))[:, None]
+        tensors[name] = weight
+
+
 def _widen(name: str, values: FloatArray, initial: FloatArray, factor: float) -> FloatArray:
     """Fill a LoRA factor up to the task's rank. The new columns of B are zero, so they change nothing."""
     if name.endswith(LORA_A) and values.shape[1:] == initial.shape[1:]:
@@ -220,20 +275,36 @@ def _read_task(file: Path) -> TaskSpec | None:
     return None
 
 
-def _read_peft(file: Path) -> tuple[Adapter, Tensors, str | None]:
+def _read_peft(file: Path, warn: Callable[[str], None]) -> tuple[Adapter, Tensors, str | None]:
     text = read_input(file.with_name(PEFT_CONFIG_FILE), "the adapter's config")
     config = _PeftConfig.model_validate_json(text)
-    # With an adapter on the head or the embeddings, PEFT also saves a copy of their frozen weights.
+    # With an adapter on the head or the embeddings, PEFT also saves copies of their weights.
     tensors = {
         name: _to_float32(name, stored)
         for name, stored in deserialize(file.read_bytes())  # type: ignore[no-untyped-call]
-        if not name.endswith(".base_layer.weight")
+        if not name.endswith((".base_layer.weight", ".original_module.weight", ".modules_to_save.weight"))
     }
+    on_text = {name: each for name, each in tensors.items() if not _TOWER.search(name)}
+    if len(on_text) < len(tensors) and any(map(_BLOCK_INDEX.search, on_text)):
+        warn(
+            f"warning: {len(tensors) - len(on_text)} tensors of {file} adapt a vision or audio tower and are "
+            "left out; they have no effect on text"
+        )
+        tensors = on_text
     match config.peft_type:
         case "LORA":
             settings = _adopt_lora(config, tensors)
         case "IA3":
-            settings = {"method": "ia3", "layers_to_transform": _find_blocks(config, tensors)}
+            scaled = {
+                _BLOCK_INDEX.split(name)[-1].removesuffix(".ia3_l")
+                for name in tensors
+                if name.endswith(".ia3_l")
+            }
+            settings = {
+                "method": "ia3",
+                "target_modules": sorted(scaled),
+                "layers_to_transform": _find_blocks(config, tensors),
+            }
         case "PROMPT_TUNING" | "P_TUNING" | "PREFIX_TUNING" if PEFT_PROMPT in tensors:
             # Of p-tuning, PEFT saves only the virtual tokens.
             method = "prefix_tuning" if config.peft_type == "PREFIX_TUNING" else "prompt_tuning"
@@ -247,6 +318,7 @@ def _read_peft(file: Path) -> tuple[Adapter, Tensors, str | None]:
 
 def _adopt_lora(config: _PeftConfig, tensors: dict[str, FloatArray]) -> dict[str, Any]:
     """Return a task's LoRA settings for PEFT's. Changes `tensors` to suit them."""
+    adapts_embeddings = _transpose_embedding_factors(config, tensors)
     ranks = {name.removesuffix(LORA_A): len(each) for name, each in tensors.items() if name.endswith(LORA_A)}
     if not ranks or any(
         tensors.get(each + _LORA_B, np.zeros(0)).shape[1:] != (ranks[each],) for each in ranks
@@ -260,21 +332,39 @@ def _adopt_lora(config: _PeftConfig, tensors: dict[str, FloatArray]) -> dict[str
         matches = (value for key, value in patterns if re.fullmatch(rf"(.*\.)?({key.pattern})", module))
         factor = next(matches, config.lora_alpha) / (config.lora_alpha or 1) * (rank / own_rank) ** power
         tensors[module + _LORA_B] = tensors[module + _LORA_B] * np.float32(factor)
-    modules = {each.rpartition(".")[2] if _BLOCK_INDEX.search(each) else LM_HEAD for each in ranks}
+    rows = _adopt_token_rows(config, tensors, is_whole=adapts_embeddings)
+    modules = {each.rpartition(".")[2] for each in ranks if _BLOCK_INDEX.search(each)}
+    if rows != "all" and any(_HEAD.fullmatch(_strip_wrappers(each)) for each in ranks):
+        modules.add(LM_HEAD)
     return settings | {
-        "target_modules": sorted(modules),
+        "target_modules": sorted(modules) or "all_linear",
         "layers_to_transform": _find_blocks(config, ranks),
-        "trainable_token_indices": _adopt_token_rows(config, tensors),
+        "trainable_token_indices": rows,
     }
 
 
-def _adopt_token_rows(config: _PeftConfig, tensors: dict[str, FloatArray]) -> list[int] | str:
+def _transpose_embedding_factors(config: _PeftConfig, tensors: dict[str, FloatArray]) -> bool:
+    """Store LoRA on embeddings like that on a head of the same shape, and return whether there is any."""
+    modules = [name.removesuffix(_EMBEDDING_A) for name in tensors if name.endswith(_EMBEDDING_A)]
+    if modules and (config.use_dora or any(each + _EMBEDDING_B not in tensors for each in modules)):
+        raise ValueError(f"it has DoRA, or only half of LoRA, on the embeddings; {_MERGE_ADVICE}")
+    for module in modules:
+        tensors[module + LORA_A] = tensors.pop(module + _EMBEDDING_B).T
+        tensors[module + _LORA_B] = tensors.pop(module + _EMBEDDING_A).T
+    return bool(modules)
+
+
+def _adopt_token_rows(
+    config: _PeftConfig, tensors: dict[str, FloatArray], *, is_whole: bool
+) -> list[int] | str:
     """Return `trainable_token_indices`. Changes `tensors`: rows are sorted, and whole matrices renamed."""
     whole = [name for name in tensors if re.search(r"\.(embed_\w+|wte|lm_head)\.weight$", name)]
     for name in whole:
         tensors[name.removesuffix(".weight") + _TOKEN_ROWS] = tensors.pop(name)
-    if whole or not (indices := config.trainable_token_indices):
-        return "all" if whole else []
+    if whole or is_whole:
+        return "all"
+    if not (indices := config.trainable_token_indices):
+        return []
     first, *others = indices.values() if isinstance(indices, Mapping) else [indices]
     for name in [name for name in tensors if name.endswith(_TOKEN_ROWS)]:
         if any(each != first for each in others) or len(tensors[name]) != len(first):

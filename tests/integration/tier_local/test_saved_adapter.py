@@ -8,12 +8,19 @@ import numpy as np
 import peft
 import pytest
 import torch
-from transformers import AutoConfig, AutoModelForCausalLM
+from transformers import (
+    AutoConfig,
+    AutoModel,
+    AutoModelForCausalLM,
+    AutoModelForImageTextToText,
+    AutoModelForSequenceClassification,
+)
 
 import collegium
+from tests.integration.tier_local.kinds.language.test_export import MULTIMODAL
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
-from tests.support.kind_data import make_table
+from tests.support.kind_data import make_sentences, make_table, save_tiny_encoder
 from tier_local.errors import InvalidInputError
 from tier_local.training.saved_adapter import SavedAdapter, load_for_task
 
@@ -28,7 +35,13 @@ CONFIGS: dict[str, Any] = {
     "head": peft.LoraConfig(target_modules=["q_proj", "lm_head"]),
     "tokens": peft.LoraConfig(trainable_token_indices=[99, 70, 80]),
     "embeddings": peft.LoraConfig(modules_to_save=["embed_tokens", "lm_head"]),
+    "lora_on_embeddings": peft.LoraConfig(
+        target_modules=["q_proj", "embed_tokens", "lm_head"], lora_alpha=20
+    ),
     "ia3": peft.IA3Config(),
+    "ia3_of_qwen": peft.IA3Config(
+        target_modules=["q_proj", "v_proj", "down_proj"], feedforward_modules=["down_proj"]
+    ),
     "p_tuning": peft.PromptEncoderConfig(num_virtual_tokens=3, encoder_hidden_size=8),
     "prefix": peft.PrefixTuningConfig(num_virtual_tokens=3),
 }
@@ -113,7 +126,7 @@ def test_a_wider_task_starts_from_the_same_function(base: Path, plain: collegium
     [
         (peft.LoraConfig(init_lora_weights="pissa"), "init_lora_weights"),
         (peft.LoraConfig(alora_invocation_tokens=[5]), "alora_invocation_tokens"),
-        (peft.LoraConfig(target_modules=["q_proj", "embed_tokens"]), "lora_embedding"),
+        (peft.LoraConfig(modules_to_save=["norm"]), "norm.weight"),
         (peft.LoHaConfig(target_modules=["q_proj"]), "LOHA"),
     ],
 )
@@ -123,6 +136,83 @@ def test_what_no_task_can_hold_is_refused_by_name(
     save_with_peft(base, config, tmp_path)
     with pytest.raises(InvalidInputError, match=cause):
         evaluate(plain, peft=tmp_path)
+    with pytest.raises(InvalidInputError, match=cause):
+        draft(base, start_from=tmp_path)
+
+
+def perturb(model: Any, config: Any) -> Any:
+    model = peft.get_peft_model(model, config).eval()
+    for parameter in (each for each in model.parameters() if each.requires_grad):
+        parameter.data += 0.2 * torch.randn_like(parameter)
+    return model
+
+
+def assert_continues(model: Any, task: collegium.Task, folder: Path) -> None:
+    assert evaluate(build_run(task, folder))["federated"] == pytest.approx(
+        compute_loss(model, task), rel=1e-5
+    )
+
+
+@pytest.mark.parametrize(
+    ("options", "is_still_tied"),
+    [
+        ({}, True),
+        ({"modules_to_save": ["embed_tokens", "lm_head"], "ensure_weight_tying": True}, True),
+        ({"target_modules": ["q_proj", "embed_tokens"], "ensure_weight_tying": True}, True),
+        ({"modules_to_save": ["embed_tokens", "lm_head"]}, False),
+        ({"target_modules": ["q_proj", "embed_tokens"]}, False),
+    ],
+)
+def test_saved_embeddings_of_a_tied_model_must_equal_its_head(
+    options: dict[str, Any], is_still_tied: bool, tmp_path: Path
+) -> None:
+    base = save_base(tmp_path / "base", is_tied=True)
+    model = perturb(
+        AutoModelForCausalLM.from_pretrained(base), peft.LoraConfig(task_type="CAUSAL_LM", **options)
+    )
+    model.save_pretrained(tmp_path / "peft", save_embedding_layers=True)
+    if is_still_tied:
+        assert_continues(model, draft(base, start_from=tmp_path / "peft"), tmp_path / "run")
+    else:
+        with pytest.raises(InvalidInputError, match="ensure_weight_tying"):
+            draft(base, start_from=tmp_path / "peft")
+
+
+@pytest.mark.parametrize(("family", "has_tower"), [("gemma3", True), ("qwen3_5", False)])
+def test_a_vision_language_models_adapter_continues_on_text(
+    family: str, has_tower: bool, tmp_path: Path
+) -> None:
+    text, vision = MULTIMODAL[family]
+    text = TINY | {"vocab_size": 300, "head_dim": 8, "max_position_embeddings": 128} | text
+    config, base = AutoConfig.for_model(family, text_config=text, vision_config=vision), tmp_path / "base"
+    AutoModelForImageTextToText.from_config(config).save_pretrained(base)
+    make_tokenizer().save_pretrained(base)
+    # For Qwen3.5 this is the text-only class, whose tensors have other names.
+    model = perturb(
+        AutoModelForCausalLM.from_pretrained(base),
+        peft.LoraConfig(task_type="CAUSAL_LM", target_modules="all-linear"),
+    )
+    model.save_pretrained(tmp_path / "peft")
+    warnings: list[str] = []
+    assert_continues(model, draft(base, start_from=tmp_path / "peft", warn=warnings.append), tmp_path / "run")
+    assert sum("tower" in each for each in warnings) == has_tower
+
+
+@pytest.mark.parametrize("use_dora", [False, True])
+def test_lora_on_an_encoders_pooler_is_merged_into_it(use_dora: bool, tmp_path: Path) -> None:
+    save_tiny_encoder(base := tmp_path / "base")
+    # With a pooler, as BERT was published.
+    AutoModel.from_pretrained(base).save_pretrained(base)
+    rows, options = make_sentences(80), {"one_row_per_person": True, "model_cache": tmp_path / "cache"}
+    config = peft.LoraConfig(
+        task_type="SEQ_CLS", target_modules="all-linear", use_dora=use_dora, lora_alpha=20
+    )
+    labels = len(collegium.draft(rows, base, kind="text-classification", **options).spec.data.labels)
+    model = perturb(AutoModelForSequenceClassification.from_pretrained(base, num_labels=labels), config)
+    model.save_pretrained(tmp_path / "peft")
+    task = collegium.draft(rows, base, kind="text-classification", start_from=tmp_path / "peft", **options)
+    pooler = build_run(task, tmp_path / "run").load_adapter()["base_model.model.bert.pooler.dense.weight"]
+    np.testing.assert_allclose(pooler, model.merge_and_unload().bert.pooler.dense.weight.detach(), atol=1e-5)
 
 
 def test_a_run_of_another_base_model_is_refused(base: Path, plain: collegium.Run, tmp_path: Path) -> None:

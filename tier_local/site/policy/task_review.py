@@ -322,7 +322,8 @@ def _describe_adapter(spec: TaskSpec) -> str:
         else f"blocks {join_names(list(map(str, adapter.layers_to_transform)))}"
     )
     if isinstance(adapter, Ia3):
-        return f"an ia3 adapter in {blocks}"
+        scaled = f" on {join_names(list(adapter.target_modules))}" if adapter.target_modules else ""
+        return f"an ia3 adapter{scaled} in {blocks}"
     modules = (
         "all linear layers"
         if adapter.target_modules == "all_linear"

@@ -18,7 +18,7 @@ from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel
 from tier_local.training.adapters import full, ia3, lora, virtual_tokens
 from tier_local.training.adapters.attached import AttachedAdapter, ignore_peft_warnings
 
-__all__ = ["AttachedAdapter", "attach", "create_initial_adapter", "ignore_peft_warnings"]
+__all__ = ["AttachedAdapter", "attach", "create_initial_adapter", "ignore_peft_warnings", "outline_adapter"]
 
 
 def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
@@ -80,6 +80,12 @@ def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> 
             f"method ({summarize_error(error)})"
         ) from error
     return attached.extract()
+
+
+def outline_adapter(spec: Lora | Ia3, model: PreTrainedModel) -> dict[str, FloatArray]:
+    """Return ones with the names and shapes of an adapter's tensors. The model needs no weights."""
+    parameters = attach(model, spec).parameters
+    return {name: np.broadcast_to(np.float32(1), each.shape) for name, each in parameters.items()}
 
 
 def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> None:

@@ -20,12 +20,18 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     """Inject IA³ vectors into `model`. They start at one, so the output is unchanged.
 
     Raises:
-        InvalidInputError: A block index is out of range, or the architecture's layer names are unknown.
+        InvalidInputError: A block index is out of range, a target module is missing, or the architecture's
+            layer names are unknown.
     """
     selected = resolve_block_indices(model, spec.layers_to_transform)
     linear = find_linear_layers(model, selected)
     outputs, inputs = select_modules(linear, _KEY_VALUE_MODULES), select_modules(linear, _FEEDFORWARD_MODULES)
-    if not outputs or not inputs:
+    if missing := [each for each in spec.target_modules if not select_modules(linear, [each])]:
+        raise InvalidInputError(f"the selected blocks have no linear layer {missing[0]!r}")
+    if targets := select_modules(linear, spec.target_modules):
+        inputs = select_modules(targets, _FEEDFORWARD_MODULES)
+        outputs = [name for name in targets if name not in inputs]
+    elif not outputs or not inputs:
         raise InvalidInputError(
             f"IA³ does not support the layer names of {model.config.model_type} models; use LoRA"
         )

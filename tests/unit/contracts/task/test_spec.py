@@ -121,6 +121,7 @@ def test_defaults_are_frozen() -> None:
         "DifferentialPrivacy.max_records_per_patient": 8,
         "DifferentialPrivacy.vote_clip_nats": 1.0,
         "Ia3.layers_to_transform": "all",
+        "Ia3.target_modules": (),
         "Lora.freeze_a": False,
         "Lora.layers_to_transform": "all",
         "Lora.target_modules": "all_linear",
