@@ -181,8 +181,11 @@ def build_demo_task(seed: int) -> Task:
 
 
 def build_default_task(seed: int) -> Task:
-    """Build the demo's task with default terms and the training settings of a draft for its hospitals."""
+    """Build the demo's task with default terms, and a draft's chat template and training settings."""
     task = build_demo_task(seed)
+    if not TINY:
+        data = task.spec.data.model_dump(exclude_unset=True, exclude={"template", "prompt"})
+        task = task.with_spec(data=data | {"system": "ICD-10"})
     spec, records = task.spec, min(map(count_lines, task.data.rglob(TRAINING_FILE)))
     settings = {
         "name": spec.name,
@@ -207,10 +210,9 @@ def build_medquad_task(source: Path, seed: int) -> Task:
         raise ValueError(f"{source} has {len(files)} record files, but MedQuAD has 9")
     rounds = PROFILE.terms["rounds"]
     draft = json.loads(PROFILE.draft.read_bytes())
-    template = draft["data"].get("template", "model")
     draft["data"] = {
         "kind": "chat",
-        "template": template,
+        "template": "plain" if TINY else "model",
         "max_tokens": 96,
         "too_long": "cut",
         "min_stratum_records": 2,
