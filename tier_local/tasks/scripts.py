@@ -30,7 +30,6 @@ from tier_local.devices import select_device
 from tier_local.errors import InvalidInputError, JobFailedError, PolicyRefusalError, as_invalid_input
 from tier_local.kinds import script as kinds
 from tier_local.kinds.base import AnyKind
-from tier_local.kinds.images import ImageClassification
 from tier_local.plugins.scripts import package_script
 from tier_local.plugins.store import Plugin, install_plugin
 from tier_local.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
@@ -114,7 +113,7 @@ class Script:
             if model.factory:
                 refuse_copied_names([model.factory.partition(":")[2]], self._public_text, task.spec)
             settings["data"] = settings["data"] | kinds.adopt_model(kind, sample, model, inputs)
-            if isinstance(kind, ImageClassification):
+            if "mean" in settings["data"]["options"]:
                 self._warn("running it on other records, to see whether it normalizes them in the same way")
                 other = kinds.adopt_model(kind, other_sample, *self._probe(task.spec, kind, other_sample))
                 _refuse_fitted_normalization(settings["data"]["options"], other["options"])
