@@ -211,7 +211,8 @@ def measure_doctor_and_round() -> tuple[int, int]:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         training = {"steps": 4, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
-        spec = changed(make_task(folder, "builtin"), data=CHAT | {"max_tokens": 600}, training=training)
+        with patch.dict("deploy.demo.random_llama._CONFIG", max_position_embeddings=600):
+            spec = changed(make_task(folder, "builtin"), data=CHAT | {"max_tokens": 600}, training=training)
         site, random = make_hospital(folder, "cuda").site_file(), np.random.default_rng(0)
         texts = ("".join(random.choice(list("abcdef"), each)) for each in [12] * 25 + [490] * 6 + [520])
         turns = (
