@@ -59,7 +59,7 @@ _MEDIA_NAME = re.compile(
     "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?"
 )
 MEDIA_PLACEHOLDER = re.compile("<(?:image|audio|video)>")
-"""Where LLaVA and LLaMA-Factory insert a file into a prompt."""
+"""Matches the placeholder for an image, audio or video in prompts of LLaVA and LLaMA-Factory."""
 
 
 def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
