@@ -49,6 +49,7 @@ _ARGUMENTS_FIELD, _ENVIRONMENT_FIELD = 48, 50
 
 _server: socket.socket | None = None
 """The connection to this process's fork server."""
+_kept_server_pid: int | None = None
 _is_fork = False
 _adoption_lock = threading.Lock()
 _log = logging.getLogger(__name__)
@@ -92,15 +93,26 @@ def keep_fork_server() -> None:
     Its subprocesses then inherit its user and its sandbox. Call this before starting a thread or reading a
     secret, and enter no sandbox afterwards.
     """
-    global _server
+    global _server, _kept_server_pid
     if not _is_fork or _server is not None:
         return
     ours, theirs = socket.socketpair()
-    if os.fork() == 0:
+    if (pid := os.fork()) == 0:
         ours.close()
         _serve(theirs)
     theirs.close()
-    _server = ours
+    _server, _kept_server_pid = ours, pid
+
+
+def stop_kept_fork_server() -> None:
+    """Stop the server of `keep_fork_server`, if any. Later subprocesses start as in an installation.
+
+    For a supervisor that has started its children, and starts another only after a crash.
+    """
+    if (pid := _kept_server_pid) is not None:
+        _forget_server()
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
 
 
 def popen(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
@@ -328,10 +340,10 @@ def _run_python(command: Sequence[str]) -> None:
 
 def _forget_server() -> None:
     """Close the connection in any child, which could otherwise start processes outside of its sandbox."""
-    global _server
+    global _server, _kept_server_pid
     if _server is not None:
         _server.close()
-        _server = None
+    _server = _kept_server_pid = None
 
 
 os.register_at_fork(after_in_child=_forget_server)

@@ -228,6 +228,7 @@ def supervise(programs: Sequence[Program], policy: RestartPolicy) -> int:
             for program in programs:
                 if program.name not in running and time.monotonic() >= restart_at_s.get(program.name, 0.0):
                     running[program.name] = Child(program)
+            forking.stop_kept_fork_server()
             signals.wait(_MAX_WAIT_S if len(running) == len(programs) else _POLL_S)
         return 0
     finally:

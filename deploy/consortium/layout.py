@@ -59,8 +59,6 @@ class RunLayout:
         """The folder of the final adapter, in PEFT format."""
         self.report = folder / "report.json"
         """The run's report; it exists once the run has finished."""
-        self.approved_actions = folder / "council" / "approved-actions.json"
-        """The JSON file that lists the governance actions that the simulated council may currently sign."""
         self.pinned_council = folder / "council" / "signers.txt"
         """The file with the council members' addresses, for ``collegium verify --signers``."""
         self.funder_key = folder / "funder" / "key"

@@ -174,7 +174,7 @@ class DemoRun:
             consortium = self._create_consortium(self._prepare_data())
             return_freed_memory()
         options = self.options
-        with self._step("hub", "Starting the chain, the hub and the council"):
+        with self._step("hub", "Starting the chain and the hub"):
             self.hub.start(collateral=COLLATERAL if options.money else None)
         with self._timed("networks"):
             return DeployedConsortium.start(

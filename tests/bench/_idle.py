@@ -45,7 +45,7 @@ def run() -> Iterator[Row]:
         finally:
             demo.hub.close()
     how = (
-        f"CPU time of all processes over {WINDOW_S} s: chain, hub, council, and {len(NETWORKS)} nodes, "
+        f"CPU time of all processes over {WINDOW_S} s: chain, hub and {len(NETWORKS)} nodes, "
         f"each with an NVFlare server and {profile.HOSPITALS_PER_NETWORK} sites; in millicores: "
         + ", ".join(f"{name} {1000 * share:.1f}" for name, share in cores.items())
     )

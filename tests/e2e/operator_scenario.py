@@ -115,7 +115,9 @@ def install_and_start(hub: LocalHub, folder: Path, proxy_url: str) -> None:
     )
     node = init("node", folder, "--server-port=443")
     hub.client.approve_enrolment(node["enrolment"], node["check_number"])
-    with council_approval(hub.layout, Admit(node=node["address"], signer=node["address"], group=2)):
+    with council_approval(
+        hub.client, hub.layout, Admit(node=node["address"], signer=node["address"], group=2)
+    ):
         hub.wait_for_flower_keys(2)
     hub.supervisor.launch("node", [BIN / "collegium", "node", "start", f"--config={folder / 'node'}"])
     options = (

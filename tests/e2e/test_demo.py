@@ -121,9 +121,6 @@ def test_a_round_without_money_is_final_and_verified(
     assert Deployment.parse(RunLayout(tmp_path / "run").deployment.read_bytes()).treasury is None
     assert rounds[0]["faults"] == {}
     assert {key.name for key in RunLayout(tmp_path / "run").keys.iterdir()} == {"relayer", "webhooks"}
-    logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("council-*.log")]
-    assert len(logs) == 3
-    assert sum("signed: Create" in log for log in logs) >= 2
 
     # The processes that hold the nodes' keys signed what the nodes sent.
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("node-*.log")]
@@ -145,6 +142,8 @@ def test_a_round_without_money_is_final_and_verified(
     with copy.admin() as admin:
         assert admin.get(link).status_code == 200
         assert admin.get("/v1/tasks/1/rounds/1").json()["aggregate_digest"] == rounds[0]["aggregate"]
+        actions = admin.get("/v1/governance-actions").json()["items"]
+        assert {len(action["signed"]) for action in actions} == {2}
     (verify,) = re.findall(r"\S+/collegium verify .*", output)
     subprocess.run(shlex.split(verify), check=True, timeout=120)
     reopened.send_signal(signal.SIGINT)

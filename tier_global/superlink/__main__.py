@@ -100,6 +100,7 @@ def main() -> int:
         env={name: value for name, value in os.environ.items() if not name.startswith(_OWN_VARIABLES)},
         stdin=subprocess.DEVNULL,
     )
+    forking.stop_kept_fork_server()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda _number, _frame: superlink.terminate())
     root = settings.root_certificate.read_bytes() if settings.root_certificate else None

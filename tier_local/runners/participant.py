@@ -129,6 +129,7 @@ def _run(
         process = forking.popen(
             command, env=tree.environment(environment), stdin=subprocess.DEVNULL, stdout=log, stderr=log
         )
+    forking.stop_kept_fork_server()
     next_certificate_check_s = 0.0
     while not signals.should_stop:
         if time.monotonic() >= next_certificate_check_s:

@@ -1,6 +1,7 @@
 """A consortium's rounds through NVFlare, Flower, the hub and the chain."""
 
 from collections.abc import Collection, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
@@ -110,7 +111,7 @@ class DeployedConsortium:
             built.folder / TERMS_FILE, terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
         )
         with show_step(self.console, "Creating the task and collecting the networks' approvals"):
-            with council_approval(layout, CreateTask(terms=terms)):
+            with council_approval(hub.client, layout, CreateTask(terms=terms)):
                 task = int(hub.run_command("submit", str(built.folder), "--wait")["task"])
             self.approve_task(task)
             if terms.has_money:
@@ -160,8 +161,8 @@ class DeployedConsortium:
         hub, layout, addresses = self.hub, self.hub.layout, self.hub.addresses
         # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
         trusted = layout.hub_ca if addresses.has_proxy else layout.superlink_certificate
-        admissions = []
-        for group, name in enumerate(self.consortium.networks, start=1):
+
+        def enrol(name: str, group: int) -> Admit:
             invite = Invite(
                 network=name,
                 secret=hub.client.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
@@ -183,8 +184,12 @@ class DeployedConsortium:
             summary = set_up_node(layout.network(name), invite, options, None)
             hub.client.approve_enrolment(summary.enrolment, summary.check_number)
             # The council takes the addresses from the networks, and does not trust the hub for them.
-            admissions.append(Admit(node=summary.address, signer=summary.address, group=group))
-        with council_approval(layout, *admissions):
+            return Admit(node=summary.address, signer=summary.address, group=group)
+
+        # In parallel, because most of the time goes to NVFlare's provisioning commands.
+        with ThreadPoolExecutor() as pool:
+            admissions = list(pool.map(enrol, self.consortium.networks, count(1)))
+        with council_approval(hub.client, layout, *admissions):
             hub.supervisor.wait_for(
                 lambda: {node.node for node in hub.client.nodes()} == set(self.nodes),
                 "the council to admit the nodes",
@@ -252,7 +257,7 @@ def deploy_consortium(
     console = Console(stderr=True, highlight=False)
     with contain_processes(), closing(LocalHub(consortium.layout, HubAddresses.allocate())) as hub:
         hub.supervisor.share_imports(trains=True)
-        with show_step(console, "Starting the chain, the hub and the council"):
+        with show_step(console, "Starting the chain and the hub"):
             hub.start()
         yield DeployedConsortium.start(consortium, hub, Hosts(), console, inner_backends or {})
 

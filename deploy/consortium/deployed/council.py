@@ -1,15 +1,12 @@
 """The run's council: three members, of whom two must sign. No hub process holds their keys.
 
-Each member is a process that automates ``collegium council fetch``, ``sign`` and ``submit``. It signs only
-the calls in the file of approved actions, which the run writes, and ignores any other that the hub presents.
+The run itself does for them what ``collegium council fetch``, ``sign`` and ``submit`` do. It signs only the
+calls that it expects, and ignores any other that the hub presents.
 """
 
-import json
-import sys
-import time
-from collections.abc import Iterator
+import threading
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 from collegium.chain.key_file import read_key
 from collegium.cli.output import print_status
@@ -22,88 +19,65 @@ from contracts.protocol.governance_actions import (
     GovernanceCall,
     InvalidGovernanceActionError,
 )
-from contracts.protocol.signatures import derive_address
-from deploy.consortium.deployed.services import HubAddresses, create_account
-from deploy.consortium.deployed.supervisor import Supervisor
-from deploy.consortium.layout import RunLayout, write_json
+from deploy.consortium.deployed.services import create_account
+from deploy.consortium.layout import RunLayout
 
 MEMBERS = ("member-1", "member-2", "member-3")
 THRESHOLD = 2
-POLL_INTERVAL_S = 1.0
 
 
 def create_council(layout: RunLayout) -> list[str]:
     """Create a key file for each simulated council member, and return the members' addresses.
 
-    Also writes the file for ``collegium verify --signers``, and an empty list of actions for them to sign.
+    Also writes the file for ``collegium verify --signers``.
     """
     members = [create_account(layout.council_key(member)) for member in MEMBERS]
     layout.pinned_council.write_text(f"council {THRESHOLD} {' '.join(members)}\n")
-    write_json(layout.approved_actions, [])
     return members
 
 
-def start_council(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
-    """Start one signing process for each council member.
-
-    Args:
-        supervisor: Runs the processes.
-        layout: The run's paths.
-        hub: Where the members reach the hub.
-    """
-    for member in MEMBERS:
-        command = [sys.executable, "-P", "-m", __name__, str(layout.folder), member, hub.hub_url]
-        supervisor.launch(f"council-{member}", command)
-
-
 @contextmanager
-def council_approval(layout: RunLayout, *calls: GovernanceCall) -> Iterator[None]:
-    """Make the simulated council members sign governance actions with these calls while the block runs.
+def council_approval(hub: Client, layout: RunLayout, *calls: GovernanceCall) -> Iterator[None]:
+    """Sign one governance action for each of these calls, as soon as the hub has it, while the block runs.
 
-    Writes the calls to the file that the members' processes poll, and empties that file afterwards.
+    The block waits for the effect, and so times out if the hub rejects a signature. That error is printed.
     """
-    write_json(layout.approved_actions, [call.model_dump(mode="json") for call in calls])
+    has_ended = threading.Event()
+
+    def sign() -> None:
+        try:
+            _sign_when_drafted(hub, layout, list(calls), has_ended)
+        except HubError as error:
+            print_status(f"the council could not sign: {error}")
+
+    # Not joined: after a failure, it notices only with the next event that the block has ended.
+    threading.Thread(target=sign, name="council", daemon=True).start()
     try:
         yield
     finally:
-        write_json(layout.approved_actions, [])
+        has_ended.set()
 
 
-def is_approved(action: GovernanceAction, deployment: Deployment, approved_actions: Path) -> bool:
-    """Return whether a governance action is meant for these contracts and its call is on the approved list.
+def _sign_when_drafted(
+    hub: Client, layout: RunLayout, unsigned: list[GovernanceCall], has_ended: threading.Event
+) -> None:
+    deployment = Deployment.parse(layout.deployment.read_bytes())
+    for _ in hub.follow():
+        for waiting in list(hub.actions(status="waiting")):
+            action = waiting.file.action
+            if not has_ended.is_set() and _is_expected(action, deployment, unsigned):
+                file = GovernanceActionFile(action=action)
+                for member in MEMBERS[:THRESHOLD]:
+                    file = file.signed(read_key(layout.council_key(member)))
+                hub.submit_action(file)
+                unsigned.remove(action.call)
+        if has_ended.is_set() or not unsigned:
+            return
 
-    Args:
-        action: The action that the hub presents.
-        deployment: The contracts that the action must be meant for.
-        approved_actions: A JSON file that lists the calls to sign.
-    """
+
+def _is_expected(action: GovernanceAction, deployment: Deployment, calls: Collection[GovernanceCall]) -> bool:
     try:
         action.require_for(deployment)
     except InvalidGovernanceActionError:
         return False
-    return action.call.model_dump(mode="json") in json.loads(approved_actions.read_bytes())
-
-
-def _act_as_member(layout: RunLayout, member: str, hub_url: str) -> None:
-    hub = Client(hub_url, (layout.tokens / "auditor").read_text().strip())
-    key, deployment = read_key(layout.council_key(member)), Deployment.parse(layout.deployment.read_bytes())
-    while True:
-        try:
-            if json.loads(layout.approved_actions.read_bytes()):
-                _sign_waiting(hub, key, deployment, layout.approved_actions)
-        except HubError as error:
-            print_status(str(error))
-        time.sleep(POLL_INTERVAL_S)
-
-
-def _sign_waiting(hub: Client, key: str, deployment: Deployment, approved_actions: Path) -> None:
-    member = derive_address(key)
-    for waiting in list(hub.actions(status="waiting")):
-        action = waiting.file.action
-        if member not in waiting.signed and is_approved(action, deployment, approved_actions):
-            hub.submit_action(GovernanceActionFile(action=action).signed(key))
-            print_status("signed: " + " ".join(action.describe()))
-
-
-if __name__ == "__main__":
-    _act_as_member(RunLayout(Path(sys.argv[1])), *sys.argv[2:])
+    return action.call in calls

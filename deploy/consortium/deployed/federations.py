@@ -5,6 +5,7 @@ between rounds.
 """
 
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 
 from collegium.machine.errors import translate_errors
 from deploy.consortium.consortium import Consortium
@@ -36,9 +37,12 @@ def start_hospitals(supervisor: Supervisor, consortium: Consortium, hosts: Hosts
     """
     layout, networks = consortium.layout, consortium.data_folders
     sites = [(name, hospital) for name, hospitals in networks.items() for hospital in hospitals]
-    with translate_errors():
-        for name, hospitals in networks.items():
-            _pin_peers(consortium, name, {each: _make_site(consortium, name, each) for each in hospitals})
+
+    def provision_sites(name: str) -> None:
+        _pin_peers(consortium, name, {each: _make_site(consortium, name, each) for each in networks[name]})
+
+    with translate_errors(), ThreadPoolExecutor() as pool:
+        list(pool.map(provision_sites, networks))
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in networks}
     # Wait for the servers first: a site that cannot connect retries only after ten seconds.
     supervisor.wait_for(

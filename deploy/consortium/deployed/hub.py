@@ -12,7 +12,7 @@ from collegium.chain.errors import ChainError
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.supervisor import SignalWaiter
-from deploy.consortium.deployed.council import THRESHOLD, create_council, start_council
+from deploy.consortium.deployed.council import THRESHOLD, create_council
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS
 from deploy.consortium.deployed.services import (
     BIN,
@@ -54,7 +54,7 @@ class LocalHub:
         return Client(self.addresses.hub_url, (self.layout.tokens / "admin").read_text().strip())
 
     def start(self, *, collateral: int | None = None) -> None:
-        """Start a new chain, deploy the contracts, and start the hub and the council.
+        """Start a new chain, create the council, deploy the contracts, and start the hub.
 
         With `collateral`, also deploy a treasury, and a test token that the run's funder account holds.
 
@@ -76,7 +76,6 @@ class LocalHub:
             *treasury,
         )
         self._start_hub()
-        start_council(self.supervisor, layout, addresses)
 
     def reopen(self) -> None:
         """Restart the chain and the hub from the state that a finished run saved.

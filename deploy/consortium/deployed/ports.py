@@ -18,7 +18,7 @@ def reserve_port(candidates: range = PORTS) -> int:
     Raises:
         OSError: All candidates are in use or reserved.
     """
-    for port in random.SystemRandom().sample(candidates, len(candidates)):
+    for port in random.Random().sample(candidates, len(candidates)):
         with socket.socket(socket.AF_UNIX) as reservation, socket.socket() as probe:
             try:
                 # An abstract socket is a lock between processes that the kernel releases on exit.

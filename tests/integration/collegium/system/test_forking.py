@@ -110,6 +110,23 @@ os.wait() if os.fork() else forking.popen({inner!r}).wait()
     assert not json.loads(run(tmp_path, write_module(tmp_path, "outer", outer)).stdout)["is_fork"]
 
 
+def test_a_supervisor_keeps_no_fork_server_and_restarts_a_child_without_one(tmp_path: Path) -> None:
+    inner = f"""
+import os, signal, sys, time, psutil
+while len(psutil.Process(os.getppid()).children()) > 1:
+    time.sleep(0.01)
+print(is_fork := {PRELOADED!r} in sys.modules, flush=True)
+is_fork or os.kill(os.getppid(), signal.SIGTERM)
+"""
+    outer = f"""
+from collegium.system import forking
+from collegium.system.supervisor import Program, RestartPolicy, supervise
+forking.keep_fork_server()
+supervise([Program("child", {write_module(tmp_path, "inner", inner)!r})], RestartPolicy(initial_delay_s=0))
+"""
+    assert run(tmp_path, write_module(tmp_path, "outer", outer)).stdout.split()[:2] == [b"True", b"False"]
+
+
 def test_a_fork_does_not_inherit_its_supervisors_signal_handlers(tmp_path: Path) -> None:
     inner = write_module(tmp_path, "inner", "import signal; signal.raise_signal(signal.SIGTERM)")
     outer = f"""
