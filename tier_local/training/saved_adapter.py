@@ -329,7 +329,9 @@ def _adopt_lora(config: _PeftConfig, tensors: dict[str, FloatArray]) -> dict[str
     # A task has one rank and one alpha, so B takes up the differences.
     for module, own_rank in ranks.items():
         patterns = (config.alpha_pattern or {}).items()
-        matches = (value for key, value in patterns if re.fullmatch(rf"(.*\.)?({key.pattern})", module))
+        # A pattern may be anchored with ^ to the start of the name in the base model.
+        path = module.removeprefix("base_model.model.")
+        matches = (value for key, value in patterns if re.fullmatch(rf"(.*\.)?({key.pattern})", path))
         factor = next(matches, config.lora_alpha) / (config.lora_alpha or 1) * (rank / own_rank) ** power
         tensors[module + _LORA_B] = tensors[module + _LORA_B] * np.float32(factor)
     rows = _adopt_token_rows(config, tensors, is_whole=adapts_embeddings)

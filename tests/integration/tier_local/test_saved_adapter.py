@@ -30,6 +30,7 @@ CONFIGS: dict[str, Any] = {
     "patterns": peft.LoraConfig(
         r=2, use_rslora=True, rank_pattern={"v_proj": 5}, alpha_pattern={"0.self_attn.q_proj": 30}
     ),
+    "anchored_pattern": peft.LoraConfig(alpha_pattern={"^model.layers.0.self_attn.v_proj": 64}),
     "irregular": peft.LoraConfig(target_modules=r".*(0.mlp.up|1.self_attn.o)_proj"),
     "dora": peft.LoraConfig(use_dora=True, use_rslora=True),
     "head": peft.LoraConfig(target_modules=["q_proj", "lm_head"]),
