@@ -286,7 +286,12 @@ class Run:
             raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
         if num_samples and not self.spec.data.tags.generates_text:
             raise InvalidInputError(f"a {self.spec.data.kind} model has no completions to show as samples")
-        others = {name: SavedAdapter.read(Path(path), self.spec) for name, path in (compare or {}).items()}
+        others = {
+            name: SavedAdapter.read(
+                Path(path), self.spec, model_folder=find_base_model(self.spec.base_model, self.model_cache)
+            )
+            for name, path in (compare or {}).items()
+        }
         if taken := others.keys() & {BASE, FEDERATED, *self.adapters}:
             raise InvalidInputError(f"the run already has a model {min(taken)!r}; choose another name")
         files = self.adapters | {self.default_adapter: self._adapter_file(self.default_adapter)}

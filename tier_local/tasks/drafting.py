@@ -133,7 +133,7 @@ def draft(
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
         model = model or config.name_model()
-    if start := SavedAdapter.read(Path(start_from), warn=warn) if start_from else None:
+    if start := SavedAdapter.read(Path(start_from), warn=lambda _: None) if start_from else None:
         model = model or start.base_model
         if start.task is None and not model:
             raise InvalidInputError(f"{start_from} does not name its base model; pass --model")
@@ -159,6 +159,9 @@ def draft(
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
     source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
+    if start is not None:
+        # A PEFT folder's settings can depend on the base model's weights.
+        start = SavedAdapter.read(start.file, model_folder=folder, warn=warn)
     packaged = None
     if script:
         # Imported late, because it needs torch.

@@ -198,7 +198,8 @@ class Task:
         """Return the adapter that `start_from` names, if any, unless it is for another model."""
         if not self._draft.start_from:
             return None
-        start = SavedAdapter.read(Path(self._draft.start_from), warn=warn)
+        folder = models.find(self._base_model, self.model_cache)
+        start = SavedAdapter.read(Path(self._draft.start_from), model_folder=folder, warn=warn)
         start.require_same_model(self._spec_without_noise.model_copy(update={"base_model": self._base_model}))
         return start
 

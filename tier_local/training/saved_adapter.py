@@ -13,7 +13,7 @@ from typing import Any, Self
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict, TypeAdapter, ValidationError
-from safetensors import SafetensorError, deserialize
+from safetensors import SafetensorError, deserialize, safe_open
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.errors import ProtocolError
@@ -34,6 +34,9 @@ _WRAPPERS = ("base_model", "model", "language_model")
 """Parts of a tensor's name that depend on the class, and the version of Transformers, that loaded a model."""
 _TOWER = re.compile("vision|visual|audio|multi_modal")
 _HEAD = re.compile(r"^(lm_head|embed_out|output_projection|output|head)(?=\.|$)")
+_WHOLE = re.compile(r"\.(embed_\w+|wte|lm_head)\.weight$")
+_BASE_LAYER = ".base_layer"
+_COMPARED_ROWS = 4096
 _PICKLE_FILE = "adapter_model.bin"
 _BLOCK_INDEX = re.compile(r"\.(\d+)\.")
 _UNSUPPORTED_KEY = re.compile(
@@ -82,20 +85,26 @@ class SavedAdapter:
 
     @classmethod
     def read(
-        cls, path: Path, spec: TaskSpec | None = None, *, warn: Callable[[str], None] = logger.warning
+        cls,
+        path: Path,
+        spec: TaskSpec | None = None,
+        *,
+        model_folder: Path | None = None,
+        warn: Callable[[str], None] = logger.warning,
     ) -> Self:
         """Read a PEFT folder, a run, or the file of either. Raises `InvalidInputError`.
 
         Args:
             path: The folder or file.
             spec: The task that it is meant for. A file without settings beside it must be of this task.
+            model_folder: Its base model, which shows whether a head that PEFT saved was changed. Needs torch.
             warn: Is told about tensors that are left out.
         """
         file = find_adapter_file(path)
         try:
             task = _read_task(file)
             if file.name == PEFT_WEIGHTS_FILE:
-                saved = cls(file, *_read_peft(file, warn), task)
+                saved = cls(file, *_read_peft(file, model_folder, warn), task)
             elif task := task or spec:
                 source, tensors = task.base_model.source, extract_adapter(task, mmap_copy(file))
                 saved = cls(file, task.adapter, tensors, None if source.kind == "none" else str(source), task)
@@ -275,15 +284,17 @@ def _read_task(file: Path) -> TaskSpec | None:
     return None
 
 
-def _read_peft(file: Path, warn: Callable[[str], None]) -> tuple[Adapter, Tensors, str | None]:
+def _read_peft(
+    file: Path, model_folder: Path | None, warn: Callable[[str], None]
+) -> tuple[Adapter, Tensors, str | None]:
     text = read_input(file.with_name(PEFT_CONFIG_FILE), "the adapter's config")
     config = _PeftConfig.model_validate_json(text)
-    # With an adapter on the head or the embeddings, PEFT also saves copies of their weights.
     tensors = {
         name: _to_float32(name, stored)
         for name, stored in deserialize(file.read_bytes())  # type: ignore[no-untyped-call]
-        if not name.endswith((".base_layer.weight", ".original_module.weight", ".modules_to_save.weight"))
+        if not name.endswith((".original_module.weight", ".modules_to_save.weight"))
     }
+    _adopt_base_layers(tensors, model_folder, warn)
     on_text = {name: each for name, each in tensors.items() if not _TOWER.search(name)}
     if len(on_text) < len(tensors) and any(map(_BLOCK_INDEX.search, on_text)):
         warn(
@@ -314,6 +325,37 @@ def _read_peft(file: Path, warn: Callable[[str], None]) -> tuple[Adapter, Tensor
     name, revision = config.base_model_name_or_path, config.revision or ""
     base_model = f"{name}@{revision}" if name and re.fullmatch("[0-9a-f]{40}", revision) else name
     return TypeAdapter(Adapter).validate_json(json.dumps(settings)), tensors, base_model or None
+
+
+def _adopt_base_layers(
+    tensors: dict[str, FloatArray], model_folder: Path | None, warn: Callable[[str], None]
+) -> None:
+    """Turn the weights under an adapted head or embedding into whole matrices, or drop them if unchanged.
+
+    PEFT saves and loads them, and they can differ from the base model's, such as in the rows of added tokens.
+    """
+    is_whole = any(name.endswith(_EMBEDDING_A) or _WHOLE.search(name) for name in tensors)
+    for name in [name for name in tensors if name.endswith(f"{_BASE_LAYER}.weight")]:
+        values, whole = tensors.pop(name), name.replace(_BASE_LAYER, "")
+        if is_whole or (model_folder is not None and not _is_in_checkpoint(values, model_folder)):
+            tensors[whole] = values
+        elif model_folder is None:
+            warn(f"warning: {quote(name)} is left out; it must equal the base model's, which is not at hand")
+
+
+def _is_in_checkpoint(values: FloatArray, model_folder: Path) -> bool:
+    """Return whether a model has this matrix, up to rounding to 16 bits. Its name there may differ."""
+    for file in model_folder.glob("*.safetensors"):
+        with safe_open(file, framework="pt") as weights:
+            for stored in map(weights.get_slice, weights.keys()):
+                if stored.get_shape() == list(values.shape) and all(
+                    np.allclose(values[rows], stored[rows].float().numpy(), rtol=2**-7, atol=1e-7)
+                    for rows in (
+                        slice(at, at + _COMPARED_ROWS) for at in range(0, len(values), _COMPARED_ROWS)
+                    )
+                ):
+                    return True
+    return False
 
 
 def _adopt_lora(config: _PeftConfig, tensors: dict[str, FloatArray]) -> dict[str, Any]:
@@ -360,7 +402,7 @@ def _adopt_token_rows(
     config: _PeftConfig, tensors: dict[str, FloatArray], *, is_whole: bool
 ) -> list[int] | str:
     """Return `trainable_token_indices`. Changes `tensors`: rows are sorted, and whole matrices renamed."""
-    whole = [name for name in tensors if re.search(r"\.(embed_\w+|wte|lm_head)\.weight$", name)]
+    whole = [name for name in tensors if _WHOLE.search(name)]
     for name in whole:
         tensors[name.removesuffix(".weight") + _TOKEN_ROWS] = tensors.pop(name)
     if whole or is_whole:

@@ -179,6 +179,27 @@ def test_saved_embeddings_of_a_tied_model_must_equal_its_head(
             draft(base, start_from=tmp_path / "peft")
 
 
+@pytest.mark.parametrize("modules", [["lm_head"], ["embed_tokens", "lm_head"]])
+def test_changed_weights_under_an_adapted_head_are_kept(
+    modules: list[str], base: Path, plain: collegium.Run, tmp_path: Path
+) -> None:
+    model = AutoModelForCausalLM.from_pretrained(base)
+    for name, layer in model.named_modules():
+        if name.endswith(tuple(modules)):
+            # As a script does for tokens that it adds.
+            layer.weight.data[60:100] = layer.weight.data.mean(dim=0)
+    model = perturb(model, peft.LoraConfig(task_type="CAUSAL_LM", target_modules=["q_proj", *modules]))
+    model.save_pretrained(folder := tmp_path / "peft")
+    assert_continues(model, task := draft(base, start_from=folder), tmp_path / "run")
+    assert evaluate(plain, peft=folder)["peft"] == pytest.approx(compute_loss(model, task), rel=1e-5)
+
+
+def test_a_head_that_was_only_rounded_is_not_trained_whole(base: Path, tmp_path: Path) -> None:
+    model = AutoModelForCausalLM.from_pretrained(base, dtype="bfloat16")
+    perturb(model, peft.LoraConfig(target_modules=["lm_head"])).save_pretrained(tmp_path)
+    assert draft(base, start_from=tmp_path).spec.adapter.adapts_head
+
+
 @pytest.mark.parametrize(("family", "has_tower"), [("gemma3", True), ("qwen3_5", False)])
 def test_a_vision_language_models_adapter_continues_on_text(
     family: str, has_tower: bool, tmp_path: Path
