@@ -151,6 +151,8 @@ def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) ->
     unused = {key for _, names in _read_unused(file, columns) for key in names}
     if any(_CHOSEN.fullmatch(key) or _CANDIDATE.fullmatch(key) for key in unused):
         _refuse_preference_pairs(file, columns, named)
+    if "completion" not in named and _simplify_columns(columns, "completion") == {"output"}:
+        _refuse_ranked_outputs(file, columns["completion"][0])
     if unused & _PREFERENCE_LABELS:
         _refuse_rated_completions(file, columns, named)
     if any(map(_MEDIA_NAME.fullmatch, unused)):
@@ -190,6 +192,22 @@ def _refuse_preference_pairs(file: RowFile, columns: Columns, named: Columns) ->
                 f"{file.path} seems to hold preference pairs ({', '.join(candidates)}), and preference "
                 "training is not supported; name the column to learn with --column completion=NAME"
             )
+
+
+def _refuse_ranked_outputs(file: RowFile, name: str) -> None:
+    """Refuse Alpaca's format for comparisons, in which every output is `[chosen, rejected]`."""
+    values = (row.fields.get(name) for row in file.rows() if isinstance(row.fields, Mapping))
+    is_ranked = False
+    for value in filter(has_value, values):
+        if not (isinstance(value, list) and list(map(type, value)) == [str, str]):
+            return
+        is_ranked |= value[0] != value[1]
+    if is_ranked:
+        raise InvalidInputError(
+            f"{file.path} seems to hold preference pairs (two texts in every {name!r}), and preference "
+            f"training is not supported; to learn the first, pass --column completion={name}.0, or to learn "
+            f"both as one text, --column completion={name}"
+        )
 
 
 def _refuse_rated_completions(file: RowFile, columns: Columns, named: Columns) -> None:

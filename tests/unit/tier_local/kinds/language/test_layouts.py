@@ -104,6 +104,7 @@ RESPONSE = {"prompt": "Why?", "response": "So."}
         ({"prompt": "Why?", "chosen_response": "So.", "rejected_response": "No."}, None, "preference"),
         ({"prompt": "Why?", "response_a": "So.", "response_b": "No.", "label": "a"}, None, "preference"),
         ({"prompt": "Why?", "response_0": "So.", "response_1": "No.", "better": 0}, None, "preference"),
+        ({"instruction": "Why?", "output": ["So.", "No idea."]}, None, "preference"),
         ({"images": ["x.png"], "prompt": MESSAGES[:1], "completion": MESSAGES[1:]}, None, "images"),
         ({"image": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
         ({"img_name": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
@@ -120,6 +121,8 @@ def test_data_that_would_be_learnt_wrongly_is_refused(
 
 def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
     assert convert_row(tmp_path, PAIR, CHAT, "completion=chosen") == {"messages": MESSAGES}
+    ranked = {"instruction": "Why?", "output": ["So.", "No idea."]}
+    assert convert_row(tmp_path, ranked, CHAT, "completion=output.0") == {"messages": MESSAGES}
     assert convert_row(tmp_path, {"messages": MESSAGES, "images": "[]"}, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, RATED | {"label": True}, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, {"text": "Why?", "label": "0"}, CHAT)["messages"][1]["content"] == "0"
