@@ -53,7 +53,7 @@ _MAX_LIST_ITEMS = 20
 _PREFERENCE_LABELS = frozenset(("label", "ktotag"))
 """The columns in which TRL and LLaMA-Factory mark a completion as good or bad."""
 _RESPONSE = "(?:response|completion|answer|output|text|summary|message|conversation)s?"
-_CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?chosen(?:-?{_RESPONSE})?")
+_CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?(?:chosen|preferred)(?:-?{_RESPONSE})?")
 _CANDIDATE = re.compile(f"({_RESPONSE})-?[a-k0-9]")
 _MEDIA_NAME = re.compile(
     "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?"
@@ -180,7 +180,7 @@ def _refuse_preference_pairs(file: RowFile, columns: Columns, named: Columns) ->
     )
     for _, unused in _read_unused(file, columns):
         for key in filter(_CHOSEN.fullmatch, unused):
-            if rejected := unused.get(key.replace("chosen", "rejected")):
+            if rejected := unused.get(key.replace("chosen", "rejected").replace("preferred", "nonpreferred")):
                 raise InvalidInputError(
                     f"{file.path} holds preference pairs ({unused[key]}, {rejected}), and preference "
                     "training is not supported; to learn only the chosen completions, pass --column "

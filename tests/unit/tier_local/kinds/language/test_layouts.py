@@ -104,6 +104,11 @@ RESPONSE = {"prompt": "Why?", "response": "So."}
         ({"prompt": "Why?", "chosen_response": "So.", "rejected_response": "No."}, None, "preference"),
         ({"prompt": "Why?", "response_a": "So.", "response_b": "No.", "label": "a"}, None, "preference"),
         ({"prompt": "Why?", "response_0": "So.", "response_1": "No.", "better": 0}, None, "preference"),
+        (
+            {"input": {"messages": MESSAGES[:1]}, "preferred_output": "So.", "non_preferred_output": "No."},
+            None,
+            "preference",
+        ),
         ({"instruction": "Why?", "output": ["So.", "No idea."]}, None, "preference"),
         ({"images": ["x.png"], "prompt": MESSAGES[:1], "completion": MESSAGES[1:]}, None, "images"),
         ({"image": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
