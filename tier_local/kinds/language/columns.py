@@ -58,8 +58,10 @@ _CANDIDATE = re.compile(f"({_RESPONSE})-?[a-k0-9]")
 _MEDIA_NAME = re.compile(
     "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?"
 )
-MEDIA_PLACEHOLDER = re.compile("<(?:image|audio|video)>")
-"""Matches the placeholder for an image, audio or video in prompts of LLaVA and LLaMA-Factory."""
+MEDIA_PLACEHOLDER = re.compile(
+    r"<(?:start_of_)?(?:image|audio|video)>|<\|(?:image|audio|video)(?:_\d+|_pad)?\|>|<img>[^<]*</img>"
+)
+"""Matches the placeholder for an image, audio or video in prompts of LLaVA, Gemma, Llama, Phi and Qwen."""
 
 
 def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:

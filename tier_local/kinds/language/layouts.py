@@ -265,7 +265,9 @@ class ConversationLayout(Layout):
         if options:
             text = format_question(text, options)
         parts = (self._text(fields, "context"), text, self._text(fields, "input"))
-        return [_turn("user", "\n".join(part for part in parts if part))]
+        if MEDIA_PLACEHOLDER.search(content := "\n".join(part for part in parts if part)):
+            raise InvalidRecordError("prompt", "images, audio and video in prompts are not supported")
+        return [_turn("user", content)]
 
     def _history(self, fields: Mapping[str, Any]) -> list[Turn]:
         """Parse Alpaca's `history` column, a list of (prompt, completion) pairs."""

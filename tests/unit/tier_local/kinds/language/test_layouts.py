@@ -161,6 +161,14 @@ def test_a_message_that_refers_to_an_image_is_rejected(tmp_path: Path, change: A
         convert_row(tmp_path, {"messages": [MESSAGES[0] | change, MESSAGES[1]]}, CHAT)
 
 
+@pytest.mark.parametrize("placeholder", ["<image>", "<img>x.jpg</img>", "<|image_1|>", "<start_of_image>"])
+def test_a_prompt_with_an_images_placeholder_is_rejected(tmp_path: Path, placeholder: str) -> None:
+    prompt = f"{placeholder} Why?"
+    for row in (RATED | {"prompt": prompt}, {"messages": [MESSAGES[0] | {"content": prompt}, MESSAGES[1]]}):
+        with pytest.raises(InvalidRecordError, match="images"):
+            convert_row(tmp_path, row, CHAT)
+
+
 @pytest.mark.parametrize(
     "part", [{"type": "image", "text": None}, {"type": "image_url", "image_url": {}}, {"image": "x.png"}]
 )
