@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import textwrap
 from collections.abc import Callable
 from contextlib import chdir
 from pathlib import Path
@@ -22,6 +23,7 @@ from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import CHATML, make_tokenizer
+from tests.support.paths import REPOSITORY
 from tests.support.task_specs import changed, task_spec
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.data.records import Message, Record
@@ -354,6 +356,27 @@ def test_a_merge_keeps_16_bits_unless_they_lose_the_adapter(
     trained = train_faintly(base, "float32", size)
     export_model(trained.spec, trained.tensors, base, ExportOptions(), tmp_path / "merged")
     assert AutoModelForCausalLM.from_pretrained(tmp_path / "merged").dtype == dtype
+
+
+@pytest.mark.parametrize("change", [{"target_modules": ("lm_head",)}, {"trainable_token_indices": (7, 5)}])
+def test_the_guides_merge_in_float32_keeps_a_tied_models_outputs(
+    change: dict[str, Any], tmp_path: Path
+) -> None:
+    config = AutoConfig.for_model("llama", **TINY | {"vocab_size": 300, "tie_word_embeddings": True})
+    AutoModelForCausalLM.from_config(config, dtype=torch.bfloat16).save_pretrained(
+        base := tmp_path / "my-model"
+    )
+    make_tokenizer().save_pretrained(base)
+    trained = Trained(Lora(method="lora", rank=4, alpha=8, **change), base)
+    (adapter := tmp_path / "my-adapter").mkdir()
+    export_model(trained.spec, trained.tensors, base, ExportOptions(str(base)), adapter)
+    _, code = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/how-to/serve.md").read_text(), re.DOTALL)
+    with chdir(tmp_path):
+        exec(textwrap.dedent(code), {})
+    merged = AutoModelForCausalLM.from_pretrained(tmp_path / "merged")
+    torch.testing.assert_close(logits(merged), logits(run_card(adapter)["model"]), atol=1e-4, rtol=1e-4)
+    assert merged.generation_config.max_new_tokens == DATA.max_tokens
+    assert load_tokenizer(tmp_path / "merged").chat_template == load_tokenizer(adapter).chat_template
 
 
 def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: Path) -> None:
