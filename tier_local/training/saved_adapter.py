@@ -173,7 +173,8 @@ class SavedAdapter:
                 raise refuse(
                     "changes the embeddings and the head apart (by LoRA or modules_to_save, without "
                     "ensure_weight_tying), but the base model ties them",
-                    f"{_MERGE_ADVICE}, with tie_word_embeddings set to false",
+                    "untie them before PEFT loads the adapter (give the head a clone of its weight, and set "
+                    f"tie_word_embeddings to false), then {_MERGE_ADVICE}",
                 )
             _merge_into_whole_weights(saved, {key: initial[name] for key, name in names.items()}, own)
         tensors = dict(initial)
