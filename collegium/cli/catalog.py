@@ -28,6 +28,7 @@ CATALOG = {
     "chat": CommandInfo(_ENGINEERS, "Talk to a trained language model.", "hospital"),
     "export": CommandInfo(_ENGINEERS, "Write a trained model in a standard format.", "hospital"),
     "submit": CommandInfo(_ENGINEERS, "Build a task and send it to the hub.", "hospital"),
+    "merge": CommandInfo(_ENGINEERS, "Merge a PEFT adapter into its base model.", "hospital"),
     "plugin": CommandInfo(_ENGINEERS, "Create, build, inspect and publish a task's own code.", "hospital"),
     "demo": CommandInfo(_ENGINEERS, "Run a whole consortium on this machine.", "demo"),
     "hospital": CommandInfo(

@@ -1,4 +1,4 @@
-"""`collegium evaluate`, `predict`, `chat` and `export`: the methods of `collegium.Run` as commands."""
+"""The methods of `collegium.Run` as commands (`evaluate`, `predict`, `chat`, `export`), and `merge`."""
 
 import csv
 import io
@@ -28,6 +28,7 @@ evaluate_app = CommandGroup(translate_local_errors)
 predict_app = CommandGroup(translate_local_errors)
 chat_app = CommandGroup()
 export_app = CommandGroup(translate_local_errors)
+merge_app = CommandGroup(translate_local_errors)
 
 _LIBRARY_ENVIRONMENT = {
     # Keep libraries from contacting the Hugging Face Hub.
@@ -176,6 +177,23 @@ def export(
     """Export a trained model with its card: for PEFT or Transformers if pretrained, otherwise to ONNX."""
     _load_run(run, model_cache, None).export(out, adapter=adapter, merged=merged, base=base, rounds=rounds)
     return CommandResult({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage")
+
+
+@merge_app.result_command("merge")
+def merge(
+    adapter: Annotated[Path, typer.Argument(help="A PEFT folder of a causal language model.")],
+    out: Annotated[Path, typer.Argument(help="A new or empty folder.")],
+    model: Annotated[
+        str | None, typer.Option(help="The base model: a folder or hub:NAME. Default: the adapter's.")
+    ] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+) -> CommandResult:
+    """Merge any PEFT adapter into its base model in float32, and check that the outputs stay the same."""
+    from tier_local.kinds.language.merging import merge_adapter
+
+    print_status(f"merging {adapter}")
+    merge_adapter(adapter, out, model_cache, model)
+    return CommandResult({"folder": str(out)}, f"merged into {out}; draft a task for it with --model {out}")
 
 
 def _load_run(folder: Path, model_cache: Path, threads: int | None) -> "Run":

@@ -69,8 +69,8 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
     if not (folder / CONFIG_FILE).is_file():
         if (folder / "adapter_config.json").is_file():
             raise InvalidInputError(
-                f"{folder} contains an adapter, not a model; merge it first with PEFT's merge_and_unload, "
-                "then call save_pretrained"
+                f"{folder} contains an adapter, not a model; continue from it with --start-from, or make "
+                "a model of it with `collegium merge`"
             )
         raise InvalidInputError(f"{folder} is not a model folder: it has no {CONFIG_FILE}")
     weights = tuple(_weight_files(folder))

@@ -34,7 +34,8 @@ _WRAPPERS = ("base_model", "model", "language_model")
 """Parts of a tensor's name that depend on the class, and the version of Transformers, that loaded a model."""
 _TOWER = re.compile("vision|visual|audio|multi_modal")
 _HEAD = re.compile(r"^(lm_head|embed_out|output_projection|output|head)(?=\.|$)")
-_WHOLE = re.compile(r"\.(embed_\w+|wte|lm_head)\.weight$")
+WHOLE_MATRIX = re.compile(r"\.(embed_\w+|wte|lm_head)\.weight$")
+"""Matches the name of embeddings or a head that PEFT saved whole."""
 _BASE_LAYER = ".base_layer"
 _COMPARED_ROWS = 4096
 _PICKLE_FILE = "adapter_model.bin"
@@ -44,7 +45,7 @@ _UNSUPPORTED_KEY = re.compile(
 )
 """Keys of PEFT's config for variants of LoRA in which the same tensors do something else."""
 _CHANGES_BASE_MODEL = ("pissa", "olora", "corda", "loftq", "lora_ga")
-_MERGE_ADVICE = "merge the adapter with PEFT's `merge_and_unload`, and use the result as the base model"
+_MERGE_ADVICE = "run `collegium merge` on the adapter, and use the result as the base model"
 
 logger = logging.getLogger("collegium.adapter")
 
@@ -173,8 +174,7 @@ class SavedAdapter:
                 raise refuse(
                     "changes the embeddings and the head apart (by LoRA or modules_to_save, without "
                     "ensure_weight_tying), but the base model ties them",
-                    "untie them before PEFT loads the adapter (give the head a clone of its weight, and set "
-                    f"tie_word_embeddings to false), then {_MERGE_ADVICE}",
+                    _MERGE_ADVICE,
                 )
             _merge_into_whole_weights(saved, {key: initial[name] for key, name in names.items()}, own)
         tensors = dict(initial)
@@ -184,7 +184,10 @@ class SavedAdapter:
                 raise refuse(f"has the tensor {quote(key)}, which the task lacks", advice)
             tensors[name] = _widen(name, values, initial[name], factor)
             if tensors[name].shape != initial[name].shape:
-                raise refuse(f"has another shape of {quote(name)} than the task", "check the base model")
+                raise refuse(
+                    f"has another shape of {quote(name)} than the task",
+                    f"check the base model, or {_MERGE_ADVICE}",
+                )
         return tensors
 
 
@@ -200,6 +203,11 @@ def find_adapter_file(path: Path) -> Path:
             f"whose `save_pretrained` writes {PEFT_WEIGHTS_FILE}"
         )
     raise InvalidInputError(f"{path} has neither {PEFT_WEIGHTS_FILE} nor {ADAPTER_FILE}")
+
+
+def name_base_model(name: str | None, revision: str | None) -> str | None:
+    """Return the base model in a PEFT config as `--model` takes it, with the revision if that is a commit."""
+    return f"{name}@{revision}" if name and re.fullmatch("[0-9a-f]{40}", revision or "") else name or None
 
 
 def load_for_task(saved: SavedAdapter, spec: TaskSpec) -> Tensors:
@@ -323,9 +331,8 @@ def _read_peft(
             settings = {"method": method, "num_virtual_tokens": len(tensors[PEFT_PROMPT])}
         case other:
             raise ValueError(f"no task has the peft_type {quote(other)}; {_MERGE_ADVICE}")
-    name, revision = config.base_model_name_or_path, config.revision or ""
-    base_model = f"{name}@{revision}" if name and re.fullmatch("[0-9a-f]{40}", revision) else name
-    return TypeAdapter(Adapter).validate_json(json.dumps(settings)), tensors, base_model or None
+    base_model = name_base_model(config.base_model_name_or_path, config.revision)
+    return TypeAdapter(Adapter).validate_json(json.dumps(settings)), tensors, base_model
 
 
 def _adopt_base_layers(
@@ -335,7 +342,7 @@ def _adopt_base_layers(
 
     PEFT saves and loads them, and they can differ from the base model's, such as in the rows of added tokens.
     """
-    is_whole = any(name.endswith(_EMBEDDING_A) or _WHOLE.search(name) for name in tensors)
+    is_whole = any(name.endswith(_EMBEDDING_A) or WHOLE_MATRIX.search(name) for name in tensors)
     for name in [name for name in tensors if name.endswith(f"{_BASE_LAYER}.weight")]:
         values, whole = tensors.pop(name), name.replace(_BASE_LAYER, "")
         if is_whole or (model_folder is not None and not _is_in_checkpoint(values, model_folder)):
@@ -403,7 +410,7 @@ def _adopt_token_rows(
     config: _PeftConfig, tensors: dict[str, FloatArray], *, is_whole: bool
 ) -> list[int] | str:
     """Return `trainable_token_indices`. Changes `tensors`: rows are sorted, and whole matrices renamed."""
-    whole = [name for name in tensors if _WHOLE.search(name)]
+    whole = [name for name in tensors if WHOLE_MATRIX.search(name)]
     for name in whole:
         tensors[name.removesuffix(".weight") + _TOKEN_ROWS] = tensors.pop(name)
     if whole or is_whole:

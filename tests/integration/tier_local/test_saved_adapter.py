@@ -175,7 +175,7 @@ def test_saved_embeddings_of_a_tied_model_must_equal_its_head(
     if is_still_tied:
         assert_continues(model, draft(base, start_from=tmp_path / "peft"), tmp_path / "run")
     else:
-        with pytest.raises(InvalidInputError, match=r"ensure_weight_tying.*clone"):
+        with pytest.raises(InvalidInputError, match="ensure_weight_tying"):
             draft(base, start_from=tmp_path / "peft")
 
 

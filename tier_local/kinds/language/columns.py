@@ -50,8 +50,10 @@ _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[
 _COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
 _TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
-_PREFERENCE_LABELS = frozenset(("label", "ktotag"))
-"""The columns in which TRL and LLaMA-Factory mark a completion as good or bad."""
+_PREFERENCE_LABELS = frozenset(
+    ("label", "labels", "ktotag", "chosen", "ischosen", "desirable", "isdesirable")
+)
+"""The columns in which TRL, LLaMA-Factory and others mark a completion as good or bad."""
 _RESPONSE = "(?:response|completion|answer|output|text|summary|message|conversation)s?"
 _CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?(?:chosen|preferred)(?:-?{_RESPONSE})?")
 _CANDIDATE = re.compile(f"({_RESPONSE})-?[a-k0-9]")
@@ -229,7 +231,7 @@ def _refuse_rated_completions(file: RowFile, columns: Columns, named: Columns) -
                 "and they would be learnt as good ones; remove those rows, or rename the column if it "
                 "means something else"
             )
-        if len(values) == 2 and not named.keys() & {"messages", "completion"}:
+        if (len(values) == 2 or values == {"0"}) and not named.keys() & {"messages", "completion"}:
             role = "messages" if "messages" in columns else "completion"
             raise InvalidInputError(
                 f"{file.path} seems to hold preference data: if its column {name!r} marks some completions "

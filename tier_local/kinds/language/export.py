@@ -14,7 +14,7 @@ import json
 import logging
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
@@ -179,6 +179,14 @@ def _write_merged(
     attached.load(tensors)
     module: Any = attached.module
     model = module if isinstance(spec.adapter, FullFineTuning) else module.merge_and_unload()
+    save_whole_model(model, unused, model_folder, folder)
+
+
+def save_whole_model(model: Any, unused: Mapping[str, Tensor], model_folder: Path, folder: Path) -> None:
+    """Save a model with the `unused` tensors and the other files of its base model in `model_folder`.
+
+    Files that are already in `folder` are kept. The caller must write the generation config.
+    """
     # The published one may be invalid, and the export replaces it.
     model.generation_config = GenerationConfig()
     model.save_pretrained(folder, state_dict=model.state_dict() | unused)
@@ -352,9 +360,9 @@ def _verify_outputs(
 
     trainer = attach(load_model(model_folder, precision, _CPU), spec.adapter)
     trainer.load(None)
-    untrained_TV = _compute_logits(trainer.module, rows)
+    untrained_TV = compute_logits(trainer.module, rows)
     trainer.load(tensors)
-    trained_TV = _compute_logits(trainer.module, rows)
+    trained_TV = compute_logits(trainer.module, rows)
     branches = list(_score_branches(trainer.module, prompt, encoder, options))
     # Two large models may not fit into memory together.
     del trainer
@@ -367,10 +375,10 @@ def _verify_outputs(
         with ignore_peft_warnings():
             model = PeftModel.from_pretrained(model, folder, torch_device="cpu")
     elif model.dtype != getattr(torch, precision, None):
-        rounded_TV = _compute_logits(load_model_for_merging(model_folder, precision), rows)
+        rounded_TV = compute_logits(load_model_for_merging(model_folder, precision), rows)
     require_same_outputs(
         folder,
-        _compute_logits(model, rows),
+        compute_logits(model, rows),
         trained_TV,
         untrained_TV,
         rounded_untrained=rounded_TV,
@@ -406,12 +414,12 @@ def _score_branches(
     prefix: tuple[int, ...] = ()
     while scores := {each: offset for each, offset in offsets.items() if each[:-1] == prefix}:
         if len(scores) > 1:
-            logits_V = _compute_logits(model, [[*prompt, *prefix]])[-1]
+            logits_V = compute_logits(model, [[*prompt, *prefix]])[-1]
             yield (scores := {each: offset + float(logits_V[each[-1]]) for each, offset in scores.items()})
         prefix = max(scores, key=scores.__getitem__)
 
 
 @torch.inference_mode()
-def _compute_logits(model: Any, rows: Sequence[list[int]]) -> Tensor:
+def compute_logits(model: Any, rows: Sequence[list[int]]) -> Tensor:
     """Return the logits of all rows' tokens, without those of virtual tokens, `(T, V)`."""
     return torch.cat([model(input_ids=torch.tensor([row])).logits[0, -len(row) :].float() for row in rows])

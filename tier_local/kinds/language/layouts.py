@@ -419,9 +419,11 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
         next((message[key] for key in keys if key in message), None) for keys in (_ROLE_KEYS, _CONTENT_KEYS)
     )
     turn = _turn(role, content)
+    # Arrow cannot mix texts and lists in a column, so data sets store a prompt's parts as JSON.
+    parts = parse_cell(content) if turn["role"] == "user" and str(content).startswith("[{") else content
     if (
         any(is_media_field(key, value) for key, value in message.items())
-        or (isinstance(content, list) and any(map(_is_media, content)))
+        or (isinstance(parts, list) and any(map(_is_media, parts)))
         or (turn["role"] == "user" and MEDIA_PLACEHOLDER.search(str(content)))
     ):
         raise InvalidRecordError(field, "images, audio and video in messages are not supported")

@@ -81,8 +81,12 @@ def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
     convert_peft_config_for_transformers(config, model, None)
 
     def is_supported(name: str) -> bool:
+        parent, _, own = name.rpartition(".")
+        # PEFT's list lacks this one.
+        if own == "dt_proj" and "Mamba" in type(model.get_submodule(parent)).__name__:
+            return False
         try:
-            _check_lora_target_modules_mamba(config, model, name.rpartition(".")[2])
+            _check_lora_target_modules_mamba(config, model, own)
         except ValueError:
             return False
         return name in config.target_modules

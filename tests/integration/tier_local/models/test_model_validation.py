@@ -83,7 +83,7 @@ def with_half_a_template(folder: Path) -> None:
         (truncate_weights, "transformers cannot use"),
         (with_lfs_pointer, "git lfs pull"),
         (with_wrong_size, "the shape of"),
-        (as_adapter, "merge_and_unload"),
+        (as_adapter, "collegium merge"),
         (quantised, "fp8.*bfloat16"),
         (with_another_tokenizer, r"token id \d+.*embeddings"),
         (with_nan_weights, "NaN"),

@@ -211,12 +211,12 @@ def test_spec_that_cannot_resume_exactly_is_rejected(parts: Mapping[str, Any], r
 def test_layers_that_peft_refuses_are_not_adapted() -> None:
     config = AutoConfig.for_model("mamba", vocab_size=64, hidden_size=16, num_hidden_layers=2, state_size=4)
     model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
-    with pytest.raises(InvalidInputError, match=r"'out_proj'.*: dt_proj, in_proj, x_proj"):
+    with pytest.raises(InvalidInputError, match=r"'out_proj'.*: in_proj, x_proj"):
         attach(model, Lora(method="lora", rank=2, alpha=4, target_modules=("out_proj",)))
     adapted = {
         name.split(".")[-3] for name in create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
     }
-    assert adapted == {"dt_proj", "in_proj", "x_proj"}
+    assert adapted == {"in_proj", "x_proj"}
 
 
 def test_out_of_memory_is_not_blamed_on_the_method(llama: Path, monkeypatch: pytest.MonkeyPatch) -> None:

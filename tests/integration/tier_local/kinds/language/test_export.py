@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import textwrap
 from collections.abc import Callable
 from contextlib import chdir
 from pathlib import Path
@@ -23,7 +22,6 @@ from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import CHATML, make_tokenizer
-from tests.support.paths import REPOSITORY
 from tests.support.task_specs import changed, task_spec
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.data.records import Message, Record
@@ -32,6 +30,7 @@ from tier_local.kinds import load_kind
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.language import export
 from tier_local.kinds.language.export import export_model
+from tier_local.kinds.language.merging import merge_adapter
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model, load_model_as_stored
 from tier_local.models.model_size import count_parameters
@@ -359,7 +358,7 @@ def test_a_merge_keeps_16_bits_unless_they_lose_the_adapter(
 
 
 @pytest.mark.parametrize("change", [{"target_modules": ("lm_head",)}, {"trainable_token_indices": (7, 5)}])
-def test_the_guides_merge_in_float32_keeps_a_tied_models_outputs(
+def test_an_export_that_is_merged_later_keeps_its_outputs_and_settings(
     change: dict[str, Any], tmp_path: Path
 ) -> None:
     config = AutoConfig.for_model("llama", **TINY | {"vocab_size": 300, "tie_word_embeddings": True})
@@ -370,9 +369,7 @@ def test_the_guides_merge_in_float32_keeps_a_tied_models_outputs(
     trained = Trained(Lora(method="lora", rank=4, alpha=8, **change), base)
     (adapter := tmp_path / "my-adapter").mkdir()
     export_model(trained.spec, trained.tensors, base, ExportOptions(str(base)), adapter)
-    _, code = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/how-to/serve.md").read_text(), re.DOTALL)
-    with chdir(tmp_path):
-        exec(textwrap.dedent(code), {})
+    merge_adapter(adapter, tmp_path / "merged", tmp_path / "cache")
     merged = AutoModelForCausalLM.from_pretrained(tmp_path / "merged")
     torch.testing.assert_close(logits(merged), logits(run_card(adapter)["model"]), atol=1e-4, rtol=1e-4)
     assert merged.generation_config.max_new_tokens == DATA.max_tokens

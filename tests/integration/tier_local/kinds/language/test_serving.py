@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 GUIDE = (REPOSITORY / "docs" / "how-to" / "serve.md").read_text()
 EXPORT, SERVE = map(shlex.split, re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL))
-REQUEST, _ = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+(REQUEST,) = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 TEXTS = ["aaaa", "bbbb", "cccc"]
 
 

@@ -110,6 +110,8 @@ RESPONSE = {"prompt": "Why?", "response": "So."}
             "preference",
         ),
         ({"instruction": "Why?", "output": ["So.", "No idea."]}, None, "preference"),
+        *((RESPONSE | {name: False}, None, "preference") for name in ("labels", "chosen", "is_desirable")),
+        (RESPONSE | {"label": 0}, None, "preference"),
         ({"images": ["x.png"], "prompt": MESSAGES[:1], "completion": MESSAGES[1:]}, None, "images"),
         ({"image": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
         ({"img_name": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
@@ -159,6 +161,12 @@ def test_ordinary_tables_are_not_taken_for_images_or_preferences(tmp_path: Path,
 def test_a_message_that_refers_to_an_image_is_rejected(tmp_path: Path, change: Any) -> None:
     with pytest.raises(InvalidRecordError, match="images"):
         convert_row(tmp_path, {"messages": [MESSAGES[0] | change, MESSAGES[1]]}, CHAT)
+
+
+def test_an_image_among_parts_that_are_stored_as_json_is_rejected(tmp_path: Path) -> None:
+    content = json.dumps([{"type": "image"}, {"type": "text", "text": "Why?"}])
+    with pytest.raises(InvalidRecordError, match="images"):
+        convert_row(tmp_path, {"messages": [MESSAGES[0] | {"content": content}, MESSAGES[1]]}, CHAT)
 
 
 @pytest.mark.parametrize("placeholder", ["<image>", "<img>x.jpg</img>", "<|image_1|>", "<start_of_image>"])
