@@ -167,6 +167,7 @@ class DraftRequest:
         warn: Receives doubts about the data. They must not quote a record.
         is_private: Whether the task will have differential privacy.
         one_row_per_person: Whether the user has stated that no person has two rows.
+        max_tokens: The length of a language model's examples, if the user has chosen it.
     """
 
     settings: Settings
@@ -177,6 +178,7 @@ class DraftRequest:
     warn: Callable[[str], None]
     is_private: bool = False
     one_row_per_person: bool = False
+    max_tokens: int | None = None
 
     @property
     def has_own_trainer(self) -> bool:

@@ -190,7 +190,15 @@ def draft(
         if installed:
             installed.wheel.require(kind or DEFAULT_KIND, trainer)
         request = DraftRequest(
-            settings, files, named, folder, freeze_a, warn, epsilon is not None, one_row_per_person
+            settings,
+            files,
+            named,
+            folder,
+            freeze_a,
+            warn,
+            epsilon is not None,
+            one_row_per_person,
+            max_tokens=config.values.cutoff_len if config else None,
         )
         settings = merge_settings(settings, suggest(request))
         if start is not None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 import yaml
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, PositiveInt, ValidationError
 
 from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.task.adapter import LM_HEAD
@@ -76,7 +76,7 @@ class _Values(BaseModel):
     proposer_train_warmup_steps: int | None = None
     proposer_train_weight_decay: float | None = None
     proposer_train_gradient_checkpointing: bool | None = None
-    cutoff_len: int | None = None
+    cutoff_len: PositiveInt | None = None
 
 
 @dataclass(frozen=True)
@@ -124,7 +124,7 @@ class FlockitConfig:
         """Return a draft with FLockit's choices, and name each key that it does not honour.
 
         Args:
-            settings: The draft of a causal language model, with any `privacy`.
+            settings: The draft of a causal language model, with any `privacy`. It was made for `cutoff_len`.
             context_length: The base model's.
             warn: Receives the names and the reasons.
             has_model: Whether the user has named another base model.
@@ -145,7 +145,6 @@ class FlockitConfig:
             "name": re.sub("[^a-z0-9]+", "-", (values.project_name or "").lower())[:40].strip("-") or None,
             "base_model": {"precision": "nf4" if method == "qlora" else None},
             "adapter": {"rank": _RANKS[method], "alpha": _RANKS[method], "target_modules": modules},
-            "data": {"max_tokens": values.cutoff_len},
             "training": {
                 "batch_size": values.proposer_train_batch_size,
                 "epochs": values.proposer_num_epochs,

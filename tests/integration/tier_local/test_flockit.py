@@ -20,7 +20,9 @@ from tier_local.training.learner import Learner
 RECORDS = [{"instruction": f"Sum {n}.", "context": "It is.", "response": f"It is {n}."} for n in range(12)]
 
 
-def draft_from(folder: Path, changes: dict[str, Any], **options: Any) -> tuple[collegium.Task, set[str]]:
+def draft_from(
+    folder: Path, changes: dict[str, Any], warnings: list[str] | None = None, **options: Any
+) -> tuple[collegium.Task, set[str]]:
     """Return the task, and the keys that it names as not honoured."""
     sections = {
         "common_args": {"template_name": "llm_finetuning", "project_name": "Ward_Notes"},
@@ -43,7 +45,7 @@ def draft_from(folder: Path, changes: dict[str, Any], **options: Any) -> tuple[c
     for section, values in changes.items():
         sections[section] |= values
     (file := folder / "conf.yaml").write_text(yaml.safe_dump(sections))
-    warnings: list[str] = []
+    warnings = [] if warnings is None else warnings
     task = collegium.draft(
         RECORDS, flockit=file, one_row_per_person=True, model_cache=folder, warn=warnings.append, **options
     )
@@ -59,6 +61,13 @@ def test_each_key_is_honoured_or_named(tmp_path: Path) -> None:
     training = spec.training
     assert (training.batch_size, training.epochs, training.learning_rate) == (12, 2, 5e-4)
     assert training.schedule.shape == "constant"
+
+
+@pytest.mark.parametrize("cutoff_len", [8, 128])
+def test_the_length_warning_follows_the_cutoff(cutoff_len: int, tmp_path: Path) -> None:
+    warnings: list[str] = []
+    draft_from(tmp_path, {"train_args": {"cutoff_len": cutoff_len}}, warnings)
+    assert re.findall(r"fit into (\d+)", "\n".join(warnings)) == (["8"] if cutoff_len == 8 else [])
 
 
 def test_privacy_and_the_base_model_take_precedence(tmp_path: Path) -> None:

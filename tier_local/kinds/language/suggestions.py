@@ -190,7 +190,7 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
     is_small = len(needed) < 100 * MIN_PATIENTS
     longest = _TOKENS_HEADROOM * find_shared_maximum(needed) if is_small else np.percentile(needed, 99)
     rounded = math.ceil(longest / _TOKENS_STEP) * _TOKENS_STEP
-    max_tokens = min(rounded, get_context_length(model) or _UNLIMITED_TOKENS)
+    max_tokens = min(request.max_tokens or rounded, get_context_length(model) or _UNLIMITED_TOKENS)
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
     if is_common := bool(np.mean(tokens <= max_tokens) < _MIN_COVERAGE):
         section["too_long"] = "cut" if data.labels else "split"
