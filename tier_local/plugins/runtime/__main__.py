@@ -23,6 +23,7 @@ from tier_local.plugins.context import TrainerError
 from tier_local.plugins.runtime.flock import provide_flock_sdk, serve_flock_model
 from tier_local.plugins.runtime.probe import ProbeSession
 from tier_local.plugins.runtime.session import Session, parse_keywords
+from tier_local.plugins.runtime.vision import make_torchvision_importable
 
 
 def _run(session: Session, setup: Mapping[str, Any]) -> None:
@@ -31,6 +32,7 @@ def _run(session: Session, setup: Mapping[str, Any]) -> None:
     _prepare_torch(context.threads, setup["gpu_memory_fraction"] if context.device.type == "cuda" else None)
     _seed(context.seed)
     sys.path.insert(0, setup["code_folder"])
+    make_torchvision_importable(sys.path)
     if setup["interface"] == "function":
         while True:
             _seed(session.receive().seed)

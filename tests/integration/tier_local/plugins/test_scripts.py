@@ -156,7 +156,12 @@ IMAGES = [
 
 
 def test_a_client_app_learns_from_normalized_images(tmp_path: Path) -> None:
-    task, messages = draft(tmp_path, CLIENT_APP, IMAGES)
+    # The trainer and the voters import torchvision, whose wheel on PyPI is built for CUDA.
+    files = CLIENT_APP | {
+        "app/task.py": CLIENT_APP["app/task.py"] + "    import torchvision.transforms",
+        "pyproject.toml": CLIENT_APP["pyproject.toml"].replace('"pillow"', '"torchvision==0.23.0"'),
+    }
+    task, messages = draft(tmp_path, files, IMAGES)
     assert [task.spec.data.options[key] for key in ("factory", "mean", "std")] == [
         "app.task:build",
         [0.4],
