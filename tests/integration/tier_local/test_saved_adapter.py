@@ -98,6 +98,8 @@ def evaluate(run: collegium.Run, /, **compare: Path) -> dict[str, float]:
 
 @pytest.mark.parametrize("name", CONFIGS)
 def test_the_loss_is_that_of_peft(name: str, base: Path, plain: collegium.Run, tmp_path: Path) -> None:
+    # Now and then, a random adapter hardly changes the loss.
+    torch.manual_seed(0)
     dtype = torch.bfloat16 if name == "lora" else torch.float32
     model = save_with_peft(base, CONFIGS[name], folder := tmp_path / "peft", dtype)
     task = draft(base, start_from=folder)
