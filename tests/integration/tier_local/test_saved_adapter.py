@@ -1,6 +1,7 @@
 """Adapters from PEFT and from earlier runs are evaluated and continued from as they are."""
 
 import json
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -98,10 +99,15 @@ def evaluate(run: collegium.Run, /, **compare: Path) -> dict[str, float]:
 
 @pytest.mark.parametrize("name", CONFIGS)
 def test_the_loss_is_that_of_peft(name: str, base: Path, plain: collegium.Run, tmp_path: Path) -> None:
-    # Now and then, a random adapter hardly changes the loss.
-    torch.manual_seed(0)
-    dtype = torch.bfloat16 if name == "lora" else torch.float32
-    model = save_with_peft(base, CONFIGS[name], folder := tmp_path / "peft", dtype)
+    dtype, folder = torch.bfloat16 if name == "lora" else torch.float32, tmp_path / "peft"
+    task = draft(base, model=base)
+    base_loss = compute_loss(AutoModelForCausalLM.from_pretrained(base), task)
+    # Some random adapters hardly change the loss, and so would show nothing.
+    for seed in range(10):
+        torch.manual_seed(seed)
+        model = save_with_peft(base, deepcopy(CONFIGS[name]), folder, dtype)
+        if compute_loss(model, task) != pytest.approx(base_loss, rel=1e-4):
+            break
     task = draft(base, start_from=folder)
     continued = build_run(task, tmp_path / "run")
     losses, expected = evaluate(plain, peft=folder, run=continued.folder), compute_loss(model, task)
