@@ -40,6 +40,9 @@ def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
         press(page, "Sign in with a passkey")
         expect(page.get_by_role("heading", level=1)).not_to_contain_text("Sign in")
 
+        # An open page reloads itself when its session ends, which would abort the next navigation.
+        page.wait_for_load_state()
+        page.goto("about:blank")
         assert rig.admin.delete("/v1/tokens/current").status_code == 204
         page.goto("/account")
         expect(page).to_have_url(f"{url}/login")
