@@ -189,7 +189,7 @@ def merge(
     model_cache: CacheOption = DEFAULT_CACHE,
 ) -> CommandResult:
     """Merge any PEFT adapter into its base model in float32, and check that the outputs stay the same."""
-    from tier_local.kinds.language.merging import merge_adapter
+    from tier_local.training.merging import merge_adapter
 
     print_status(f"merging {adapter}")
     merge_adapter(adapter, out, model_cache, model)

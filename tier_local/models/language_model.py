@@ -1,4 +1,4 @@
-"""Loading of causal language models, and a forward pass that is split before the LM head.
+"""Loading and saving of causal language models, and a forward pass that is split before the LM head.
 
 `hidden_states` runs the decoder and `logits` runs the head. In between, callers select the few positions they
 need: with 50,000 to 260,000 vocabulary entries, logits for a whole batch would take more memory than the
@@ -10,7 +10,8 @@ Shapes: B batch size, T sequence length, H hidden size, N selected positions, V 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from importlib.util import find_spec
@@ -28,7 +29,12 @@ from tier_local.models import packing
 from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.float32_copy import find_float32_copy
 from tier_local.models.mapped_weights import exempt_from_memory_limit
-from tier_local.models.model_files import CONFIG_FILE, list_model_files
+from tier_local.models.model_files import (
+    CONFIG_FILE,
+    PROCESSOR_TEMPLATE_FILE,
+    list_companion_files,
+    list_model_files,
+)
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -161,6 +167,28 @@ def load_unused_tensors(folder: Path) -> dict[str, Tensor]:
                 if name in loading_info["unexpected_keys"] or any(re.search(each, name) for each in ignored):
                     tensors[name] = weights.get_tensor(name)
     return tensors
+
+
+def save_whole_model(model: Any, unused: Mapping[str, Tensor], model_folder: Path, folder: Path) -> None:
+    """Save a model with the `unused` tensors and the other files of its base model in `model_folder`.
+
+    Files that are already in `folder` are kept. The caller must write the generation config.
+    """
+    from transformers import GenerationConfig
+
+    # The published one may be invalid, and would not be saved.
+    model.generation_config = GenerationConfig()
+    model.save_pretrained(folder, state_dict=model.state_dict() | unused)
+    # A processor would prefer its own template file to the one used in training. The card comes last.
+    for file in list_companion_files(model_folder):
+        if file.name not in (PROCESSOR_TEMPLATE_FILE, "README.md") and not (folder / file.name).exists():
+            shutil.copyfile(file, folder / file.name)
+
+
+@torch.inference_mode()
+def compute_logits(model: Any, rows: Sequence[list[int]]) -> Tensor:
+    """Return the logits of all rows' tokens, without those of virtual tokens, `(T, V)`."""
+    return torch.cat([model(input_ids=torch.tensor([row])).logits[0, -len(row) :].float() for row in rows])
 
 
 def _dequantize(model: Any) -> None:

@@ -72,6 +72,9 @@ class Plugin:
             SandboxError: This process is not in a plugin's sandbox, and the plugin is not the user's own.
             ImportError: The import fails, or another package has the module's name.
         """
+        # Imported late, because it needs torch.
+        from tier_local.plugins.runtime.vision import make_torchvision_importable
+
         global _imported
         if not (self.is_own or is_isolated()):
             raise SandboxError(f"the plugin {self.wheel.name} may run only in its sandbox; use `load_kind`")
@@ -82,6 +85,7 @@ class Plugin:
             sys.path += [path for path in self._import_paths if path not in sys.path]
             if not self._owns(find_spec(package)):
                 raise ImportError(f"another package is named {package}; rename the plugin's")
+            make_torchvision_importable(sys.path)
             return resolve_name(target)
 
     @property

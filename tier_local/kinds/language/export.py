@@ -13,8 +13,7 @@ import gc
 import json
 import logging
 import re
-import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,6 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 from peft import PeftModel
-from torch import Tensor
 from transformers import AutoTokenizer, GenerationConfig, PreTrainedTokenizerFast
 
 from collegium.system.files import atomic_write
@@ -52,12 +50,14 @@ from tier_local.kinds.model_card import escape_markdown, format_transformers_usa
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import (
     build_precision_options,
+    compute_logits,
     load_model,
     load_model_as_stored,
     load_model_for_merging,
     load_unused_tensors,
+    save_whole_model,
 )
-from tier_local.models.model_files import PROCESSOR_TEMPLATE_FILE, copy_licences, list_companion_files
+from tier_local.models.model_files import copy_licences
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.training.adapters import attach, ignore_peft_warnings
 
@@ -180,20 +180,6 @@ def _write_merged(
     module: Any = attached.module
     model = module if isinstance(spec.adapter, FullFineTuning) else module.merge_and_unload()
     save_whole_model(model, unused, model_folder, folder)
-
-
-def save_whole_model(model: Any, unused: Mapping[str, Tensor], model_folder: Path, folder: Path) -> None:
-    """Save a model with the `unused` tensors and the other files of its base model in `model_folder`.
-
-    Files that are already in `folder` are kept. The caller must write the generation config.
-    """
-    # The published one may be invalid, and the export replaces it.
-    model.generation_config = GenerationConfig()
-    model.save_pretrained(folder, state_dict=model.state_dict() | unused)
-    # A processor would prefer its own template file to the one used in training. The card comes last.
-    for file in list_companion_files(model_folder):
-        if file.name not in (PROCESSOR_TEMPLATE_FILE, "README.md") and not (folder / file.name).exists():
-            shutil.copyfile(file, folder / file.name)
 
 
 def _untie_head(model: Any) -> None:
@@ -417,9 +403,3 @@ def _score_branches(
             logits_V = compute_logits(model, [[*prompt, *prefix]])[-1]
             yield (scores := {each: offset + float(logits_V[each[-1]]) for each, offset in scores.items()})
         prefix = max(scores, key=scores.__getitem__)
-
-
-@torch.inference_mode()
-def compute_logits(model: Any, rows: Sequence[list[int]]) -> Tensor:
-    """Return the logits of all rows' tokens, without those of virtual tokens, `(T, V)`."""
-    return torch.cat([model(input_ids=torch.tensor([row])).logits[0, -len(row) :].float() for row in rows])

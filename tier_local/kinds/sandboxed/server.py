@@ -29,7 +29,6 @@ from tier_local.errors import InnerRoundError, explain_gpu_error, is_out_of_memo
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.module import ArrayExample, Drafter, ModuleKind, ModuleModel
 from tier_local.kinds.sandboxed.loader import import_plugin_kind
-from tier_local.plugins.runtime.vision import make_torchvision_importable
 from tier_local.plugins.store import open_plugin
 from tier_local.training.adapters.attached import to_numpy
 
@@ -47,7 +46,6 @@ class KindServer:
     @cached_property
     def _kind_type(self) -> type[ModuleKind[Any]]:
         plugin = open_plugin(f"0x{self._plugin_folder.name}", self._plugin_folder.parents[1])
-        make_torchvision_importable([*sys.path, str(plugin.environment.site_packages)])
         return import_plugin_kind(self._data.kind, plugin)
 
     @cached_property

@@ -30,12 +30,12 @@ from tier_local.kinds import load_kind
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.language import export
 from tier_local.kinds.language.export import export_model
-from tier_local.kinds.language.merging import merge_adapter
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model, load_model_as_stored
 from tier_local.models.model_size import count_parameters
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training import adapters
+from tier_local.training.merging import merge_adapter
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
 DATA = ChatData(kind="chat", template="plain", max_tokens=64)

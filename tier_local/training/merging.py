@@ -14,16 +14,22 @@ from transformers import GenerationConfig
 from collegium.system.files import staging_folder
 from contracts.task.peft_config import PEFT_WEIGHTS_FILE
 from tier_local.errors import InvalidInputError, is_out_of_memory, summarize_error
-from tier_local.kinds.export_check import FLOAT32_TOLERANCE
-from tier_local.kinds.language.export import compute_logits, save_whole_model
 from tier_local.models import model_cache
-from tier_local.models.language_model import load_model_as_stored, load_model_for_merging, load_unused_tensors
+from tier_local.models.language_model import (
+    compute_logits,
+    load_model_as_stored,
+    load_model_for_merging,
+    load_unused_tensors,
+    save_whole_model,
+)
 from tier_local.models.model_files import copy_licences
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import ignore_peft_warnings
 from tier_local.training.saved_adapter import WHOLE_MATRIX, find_adapter_file, name_base_model
 
 _PROBE = "Is 38.5 °C a fever?"
+_TOLERANCE = 1e-3
+"""Allowed relative error of the logits."""
 
 
 def merge_adapter(adapter: Path, out: Path, cache: Path, model: str | None = None) -> None:
@@ -87,7 +93,7 @@ def _merge(adapter: Path, model_folder: Path, out: Path) -> None:
     del adapted, merged
 
     difference = compute_logits(load_model_as_stored(out), rows) - expected
-    if not difference.norm() <= FLOAT32_TOLERANCE * expected.norm():
+    if not difference.norm() <= _TOLERANCE * expected.norm():
         raise ValueError("the merged model has other outputs than the adapter")
 
 

@@ -23,7 +23,7 @@ from tests.integration.tier_local.test_saved_adapter import (
 )
 from tests.support.paths import REPOSITORY
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.language.merging import merge_adapter
+from tier_local.training.merging import merge_adapter
 
 pytestmark = pytest.mark.slow
 
