@@ -22,6 +22,7 @@ from deploy.consortium.layout import RunLayout
 from deploy.demo import random_llama
 from tests.hostile.attack import OVER_HTTP, attack
 from tests.hostile.target import read_until, running_demo, wait_for_hub
+from tests.support.processes import read_command_line
 
 pytestmark = pytest.mark.slow
 
@@ -54,13 +55,6 @@ def write_letters(file: Path) -> None:
     file.write_text("\n".join(["text,label", *rows]))
 
 
-def command_line(process: psutil.Process) -> list[str]:
-    try:
-        return process.cmdline()
-    except (psutil.NoSuchProcess, psutil.AccessDenied):  # it ended meanwhile; a zombie counts as ended
-        return []
-
-
 def processes_below(folder: Path) -> list[str]:
     """Command lines of all marked processes of this run, found by its folder."""
     found = []
@@ -69,7 +63,7 @@ def processes_below(folder: Path) -> list[str]:
             environment = process.environ()
         except (psutil.NoSuchProcess, psutil.AccessDenied):
             continue
-        line = " ".join(command_line(process))
+        line = " ".join(read_command_line(process))
         if MARK_VARIABLE in environment and str(folder) in line + " ".join(environment.values()):
             found.append(line)
     return found
@@ -179,7 +173,9 @@ def test_a_daemon_that_dies_is_named_with_the_end_of_its_log(
         "the worker to be started",
     )
     workers = [
-        child for child in psutil.Process(process.pid).children() if command_line(child)[-1:] == ["worker"]
+        child
+        for child in psutil.Process(process.pid).children()
+        if read_command_line(child)[-1:] == ["worker"]
     ]
     assert len(workers) == 1
     workers[0].kill()

@@ -21,6 +21,7 @@ from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
+from tests.support.processes import read_command_line
 from tier_local.nvflare.admin_session import admin_session
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.provisioning.kit import Kit
@@ -143,7 +144,7 @@ class Federation:
     def find_job_process(self, name: str) -> int:
         """Return the process in which a kit runs its newest job."""
         processes = map(psutil.Process, self.find_processes(name))
-        jobs = [each for each in processes if "tier_local.nvflare.job_process" in each.cmdline()]
+        jobs = [each for each in processes if "tier_local.nvflare.job_process" in read_command_line(each)]
         return max(jobs, key=psutil.Process.create_time).pid
 
     def find_processes(self, name: str) -> list[int]:

@@ -19,6 +19,7 @@ from deploy.hub.proxy import ProxySettings
 from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns
 from tests.support.node_settings import set_settings
 from tests.support.paths import REPOSITORY
+from tests.support.processes import read_command_line
 from tests.support.programs import require_program
 from tier_global.flower.bundle import APP_FOLDER
 
@@ -166,7 +167,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
-            if "tier_global.supernode.daemon" in _command_line(child)
+            if "tier_global.supernode.daemon" in read_command_line(child)
         ]
 
     def message_handler_pids(self, name: str) -> list[int]:
@@ -174,7 +175,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
-            if "tier_global.supernode.message_process" in _command_line(child)
+            if "tier_global.supernode.message_process" in read_command_line(child)
         ]
 
     def submit(self, task: int, round_number: int, app_folder: Path = APP_FOLDER) -> str:
@@ -186,7 +187,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons["superlink"].pid)
-            if "tier_global.superlink" in _command_line(child)
+            if "tier_global.superlink" in read_command_line(child)
         ]
 
     def read_log(self, name: str) -> str:
@@ -248,13 +249,6 @@ class FlowerRig:
 def _listens(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-def _command_line(process: psutil.Process) -> list[str]:
-    try:
-        return process.cmdline()
-    except psutil.NoSuchProcess:  # it ended meanwhile; a zombie counts as ended
-        return []
 
 
 def _descendants(pid: int) -> list[psutil.Process]:

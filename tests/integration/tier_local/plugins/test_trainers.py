@@ -21,7 +21,7 @@ from tests.support.local_world import draft
 from tests.support.one_hospital import CHAT
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import lock_wheel, make_script_wheel, make_wheel
-from tests.support.processes import is_alive
+from tests.support.processes import is_alive, read_command_line
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.errors import JobFailedError
@@ -184,7 +184,7 @@ def test_a_script_waits_suspended_and_does_not_outlast_a_change_of_the_records(
 
     def remove_a_record(cache: SiteCache, site: SiteFile, request: Train) -> None:
         if request.inner_round.number == 2:
-            (trainer,) = (each for each in psutil.Process().children() if RUNTIME in each.cmdline())
+            (trainer,) = (each for each in psutil.Process().children() if RUNTIME in read_command_line(each))
             until(lambda: trainer.status() == psutil.STATUS_STOPPED)
             file = site.data_folder / "train.jsonl"
             file.write_text(file.read_text().partition("\n")[2])

@@ -18,6 +18,7 @@ from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.local_policies import with_privacy
 from tests.support.node_settings import set_settings
 from tests.support.plugins import make_kind_wheel, make_wheel
+from tests.support.processes import read_command_line
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
 from tier_local.data.records import Record
@@ -58,7 +59,7 @@ def create_task(folder: Path, code: str, draft: dict[str, Any] = DRAFT) -> Task:
 
 def list_kind_processes() -> set[psutil.Process]:
     children = psutil.Process().children(recursive=True)
-    return {each for each in children if "tier_local.kinds.sandboxed.server" in each.cmdline()}
+    return {each for each in children if "tier_local.kinds.sandboxed.server" in read_command_line(each)}
 
 
 def test_a_kind_reaches_nothing_at_any_stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
