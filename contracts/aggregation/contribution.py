@@ -115,10 +115,7 @@ def aggregate_slices(
         weights_N = [1] * len(distinct)
     if rule.imputes:
         return map_slices(lambda some: imputed_mean(some[0], some[1:], weights_N), [parent, *adapters_N])
-    coefficients_N = _coefficients(rule, adapters_N, weights_N, parent)
-    total = ordered_sum(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
-    if isinstance(rule, ClosestMajority):
-        total = len(distinct) // 2 + 1
+    coefficients_N, total = _coefficients(rule, adapters_N, weights_N, parent)
     # With norm clipping, the parent receives the weight that was clipped away.
     shares = [(parent, total - ordered_sum(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     return _combine(rule, shares, total, parent)
@@ -151,25 +148,26 @@ def _coefficients(
     adapters_N: Sequence[Tensors],
     weights_N: Sequence[int],
     parent: Tensors,
-) -> list[float]:
-    """Return the unnormalized coefficient that the rule gives each contribution."""
+) -> tuple[list[float], float]:
+    """Return the coefficient that the rule gives each contribution, and their sum before any clipping."""
     if isinstance(rule, Mean | WeightedMean):
-        return [float(weight) for weight in weights_N]
+        return [float(weight) for weight in weights_N], ordered_sum(weights_N)
     products = (
         inner_products.factor_gram_matrix if rule.space == "factors" else inner_products.update_gram_matrix
     )
     products_NN = products(adapters_N, parent)
     match rule:
         case NormClippedMean(max_norm_millionths=max_norm_millionths):
-            return norm_clipped_mean(products_NN, weights_N, max_norm_millionths)
+            return norm_clipped_mean(products_NN, weights_N, max_norm_millionths), ordered_sum(weights_N)
         case ClosestMajority():
-            return closest_majority(products_NN)
+            return closest_majority(products_NN), len(adapters_N) // 2 + 1
         case Krum(byzantine=byzantine):
-            return multi_krum(products_NN, [1] * len(adapters_N), byzantine, keep=1)
+            return multi_krum(products_NN, [1] * len(adapters_N), byzantine, keep=1), 1
         case MultiKrum(byzantine=byzantine, keep=keep):
-            return multi_krum(products_NN, weights_N, byzantine, keep)
-        case GeometricMedian(iterations=iterations, smoothing_millionths=smoothing_millionths):
-            return geometric_median(products_NN, weights_N, iterations, smoothing_millionths)
+            coefficients_N = multi_krum(products_NN, weights_N, byzantine, keep)
+            return coefficients_N, ordered_sum(coefficients_N)
+        case GeometricMedian():
+            return geometric_median(products_NN, weights_N, rule)
 
 
 def select_distinct(contributions: Sequence[Contribution]) -> list[Contribution]:

@@ -131,6 +131,8 @@ class GeometricMedian(_Rule):
     smoothing_millionths: Millionths
     """Lower limit on distances, in millionths of a parameter unit."""
     weights: Weights = "equal"
+    clip_to_median: bool = False
+    """First clip each change from the parent to the lower median of their norms."""
 
 
 class ClosestMajority(_Rule):

@@ -10,7 +10,9 @@ import torch
 from scipy.special import expit, softmax
 
 import collegium
+from contracts.aggregation import Contribution, aggregate
 from contracts.errors import InvalidTaskSpecError
+from deploy.consortium.poison import poison_adapter
 from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
 from tests.support import kind_data
 from tests.support.kind_data import Rows
@@ -120,6 +122,12 @@ def test_only_a_classifier_from_scratch_is_calibrated() -> None:
     spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression").spec
     with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
         changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})
+
+
+def test_a_poison_that_passes_beside_one_honest_update_cannot_reverse_it(task: collegium.Task) -> None:
+    parent, honest = {"weight": np.zeros(2, np.float32)}, {"weight": np.array([1, 2], np.float32)}
+    accepted = [Contribution("0x1", "a", honest), Contribution("0x2", "b", poison_adapter(parent, honest))]
+    assert aggregate(task.spec.aggregation, accepted, parent=parent)["weight"] == pytest.approx(0, abs=1e-4)
 
 
 def test_a_private_draft_keeps_its_authors_choices() -> None:

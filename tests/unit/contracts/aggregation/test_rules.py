@@ -97,6 +97,18 @@ def test_closest_majority_clips_a_boosted_update() -> None:
     assert run_rule("closest_majority", [[1024.0], [2.0]])[0] == 2
 
 
+@pytest.mark.parametrize("half", [1, 2, 8])
+@pytest.mark.parametrize("scale", [-5.0, 1e30])
+def test_half_of_the_contributions_cannot_lengthen_a_clipped_median(half: int, scale: float) -> None:
+    parent, honest = np.full(50, 3.0), np.random.default_rng(7).normal(0.1, 0.1, (half, 50))
+    values = [parent + each for each in (*honest, *[scale * honest[0]] * half)]
+    plain, clipped = (
+        np.linalg.norm(run_rule("geometric_median", values, parent=parent, clip_to_median=clips) - parent)
+        for clips in (False, True)
+    )
+    assert clipped < 1.001 * np.linalg.norm(honest, axis=1).max() < plain
+
+
 def test_geometric_median_of_a_triangle_is_its_fermat_point() -> None:
     corner = run_rule("geometric_median", [[0.0, 0.0], [1.0, 0.0], [0.5, 0.75**0.5]], iterations=64)
     np.testing.assert_allclose(corner, [0.5, 0.75**0.5 / 3], atol=1e-6)

@@ -30,6 +30,7 @@ RULES = [
     {"rule": "closest_majority"},
     {"rule": "multi_krum", "byzantine": 1, "keep": 3, "weights": "size"},
     {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
+    {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10, "clip_to_median": True},
 ]
 SPECS = [
     *({"aggregation": rule | space} for rule in RULES for space in ({}, {"space": "updates"})),

@@ -115,6 +115,7 @@ def test_defaults_are_frozen() -> None:
         "ChoicesData.too_long": "skip",
         "ChoicesData.trainer_roles": {},
         "ChoicesData.trainer_types": {},
+        "GeometricMedian.clip_to_median": False,
         "GeometricMedian.weights": "equal",
         "DifferentialPrivacy.calibrated": False,
         "DifferentialPrivacy.label_noise_multiplier": None,
