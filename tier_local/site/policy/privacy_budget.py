@@ -239,7 +239,10 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
             )
         )
     limit = policy.privacy.max_total_epsilon
-    sent, totals = select_events(rows, EgressEvent), [each.dataset_total for each in events]
+    # A single task's results are all there is, so its own, tighter ε covers them. Admission keeps to the
+    # Rényi bound: a server that could choose between the two bounds would get the δ of both.
+    totals = [each.task_total if len(tasks) == 1 else each.dataset_total for each in events]
+    sent = select_events(rows, EgressEvent)
     return BudgetReport(
         tasks=tasks,
         total=HospitalBudget(**dict(_select_highest(totals)), max_epsilon=limit) if events else None,

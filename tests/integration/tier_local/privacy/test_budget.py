@@ -78,7 +78,7 @@ def test_a_hospital_stops_when_the_budget_is_spent(
     for _ in range(releases):
         assert work_anew(site, task, kind) is None
         report = run("hospital", "privacy", "budget", "--config", site.home)
-        assert spent[-1] < report["tasks"][0]["epsilon"] <= report["total"]["epsilon"] < 8
+        assert spent[-1] < report["tasks"][0]["epsilon"] == report["total"]["epsilon"] < 8
         spent.append(report["tasks"][0]["epsilon"])
     assert (report["tasks"][0]["unit"], report["unprotected_releases"]) == ("patient", 0)
     assert work_anew(site, task, kind) is Rule.PRIVACY_BUDGET
