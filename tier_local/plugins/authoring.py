@@ -17,11 +17,14 @@ from pathlib import Path
 from string import Template
 
 from collegium.system.files import atomic_write
+from collegium.system.processes import ProcessTree, kill_group
+from contracts.sanitize import sanitize_line
 from contracts.task.data import is_builtin_kind
 from contracts.task.plugin import LOCK_FILE, parse_requirements
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.errors import InvalidInputError, as_invalid_input
-from tier_local.plugins.environment import resolve_lock
+from tier_local.plugins.environment import list_release_files, resolve_lock
+from tier_local.plugins.process import start_isolated
 from tier_local.plugins.store import parse_wheel, read_wheel
 
 _TEMPLATE = Path(__file__).with_name("template")
@@ -51,7 +54,7 @@ def create_project(folder: Path) -> None:
 
 
 def build_wheel(project: Path, out_folder: Path) -> Path:
-    """Build a project's wheel with the build backend that is installed here, and return its path.
+    """Build a project's wheel in a sandbox, with the build backend that is installed here; return its path.
 
     Its dependencies are locked in the project's `requirements.lock`, unless that file already locks the same
     ones. The same source, lock and backend give the same bytes, so a reviewer can reproduce
@@ -63,23 +66,13 @@ def build_wheel(project: Path, out_folder: Path) -> Path:
     """
     if not (project / "pyproject.toml").is_file():
         raise InvalidInputError(f"{project} has no pyproject.toml; `collegium plugin new` creates a project")
-    with tempfile.TemporaryDirectory() as scratch:
+    with tempfile.TemporaryDirectory() as name:
         # A copy has no stale build files, and no file modes that depend on the author's umask.
         ignore = shutil.ignore_patterns(".*", "build", "dist", "venv", "*.egg-info", "__pycache__")
-        source = shutil.copytree(project, Path(scratch, "source"), ignore=ignore, copy_function=_copy)
-        options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--wheel-dir", scratch]
-        done = subprocess.run(
-            [sys.executable, "-P", "-m", "pip", "wheel", *options, source],
-            env=os.environ | {"SOURCE_DATE_EPOCH": _ZIP_EPOCH},
-            umask=0o022,
-            capture_output=True,
-            text=True,
-            timeout=_BUILD_TIMEOUT_S,
-            check=False,
-        )
-        if done.returncode:
-            raise InvalidInputError(f"cannot build {project}:\n{done.stderr[-2000:]}")
-        (built,) = Path(scratch).glob("*.whl")
+        # Following a link would carry any of the user's files into the sandbox, and so into the wheel.
+        source = Path(name, "source").resolve()
+        shutil.copytree(project, source, symlinks=True, ignore=ignore, copy_function=_copy)
+        built = _run_build(source, source.parent)
         parse_wheel(data := add_lock(read_wheel(built), project / LOCK_FILE))
     out_folder.mkdir(parents=True, exist_ok=True)
     atomic_write(out_folder / built.name, data)
@@ -112,6 +105,38 @@ def add_lock(data: bytes, lock_file: Path) -> bytes:
         for entry, contents in (*files.values(), *added):
             archive.writestr(entry, contents)
     return result.getvalue()
+
+
+def _run_build(source: Path, scratch: Path) -> Path:
+    """Run a project's build backend, which is the project's own code, and return the wheel."""
+    command = ["env", f"SOURCE_DATE_EPOCH={_ZIP_EPOCH}", f"PIP_CONFIG_FILE={os.devnull}", sys.executable]
+    command += ["-I", "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--no-index"]
+    with ProcessTree(scratch_folder=scratch) as tree, tempfile.TemporaryFile() as log:
+        process = start_isolated(
+            tree,
+            [*command, source],
+            read=list_release_files(),
+            model_folder=None,
+            scratch_folder=scratch,
+            gpu_index=None,
+            threads=1,
+            stdout=log,
+            umask=0o022,
+        )
+        try:
+            process.wait(_BUILD_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            raise InvalidInputError(f"the plugin's build took over {_BUILD_TIMEOUT_S} s") from None
+        finally:
+            kill_group(process)
+        wheels = [each for each in scratch.glob("*.whl") if each.is_file() and not each.is_symlink()]
+        if process.returncode or len(wheels) != 1:
+            log.seek(max(0, log.tell() - 2000))
+            output = "\n".join(map(sanitize_line, log.read().decode(errors="replace").splitlines()))
+            raise InvalidInputError(
+                f"cannot build the plugin, without a network or files outside its project:\n{output}"
+            )
+    return wheels[0]
 
 
 def _copy(source: str, target: str) -> None:

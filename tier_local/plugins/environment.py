@@ -42,6 +42,16 @@ _PIP_SETTINGS = ("/etc/pip.conf", "/etc/xdg/pip/pip.conf")
 _LOCAL_PATH = re.compile(r"(?:^|[\s=]|file://)(/[^/\s]\S*)")
 # Building a source distribution would run its code.
 _PIP_OPTIONS = ("--quiet", "--only-binary=:all:", "--no-input", "--disable-pip-version-check")
+_FORBID_SUBPROCESSES = """
+import sys
+
+def forbid(event, _):
+    if event == "subprocess.Popen":
+        raise PermissionError("a dependency would have to be built; use only wheels from an index")
+
+sys.addaudithook(forbid)
+"""
+"""Despite `--only-binary`, pip would build a source that a dependency names by URL, even in a dry run."""
 
 _Packages = Mapping[str, Distribution]
 """Installed packages by normalized name."""
@@ -130,6 +140,9 @@ def resolve_lock(requirements: Sequence[Requirement]) -> list[LockedPackage]:
         environment = Environment(scratch := Path(name))
         venv.create(scratch, symlinks=True)
         environment.link(list_collegium_packages().values())
+        # Not `sitecustomize`, which Debian's own would hide.
+        (environment.site_packages / "no_builds.py").write_text(_FORBID_SUBPROCESSES)
+        (environment.site_packages / "no_builds.pth").write_text("import no_builds\n")
         wheels = _plan_install(wanted, scratch, f"--python={environment.python}")
         compiled = ["==".join(pin) for pin, (url, _) in wheels.items() if not url.endswith("-none-any.whl")]
         hashes = {pin: {digest} for pin, (_, digest) in wheels.items()}
@@ -192,14 +205,14 @@ def list_pip_paths() -> list[Path]:
     ]
     settings = [value for name, value in os.environ.items() if name.startswith("PIP_")]
     settings += [re.sub("[#;].*", "", Path(each).read_text()) for each in files]
-    # pip reads the name of the Linux distribution for its user agent. In a sandbox, /etc cannot be listed.
-    paths = [
-        *files,
-        *_LOCAL_PATH.findall("\n".join(settings)),
-        *glob("/etc/*[-_]release"),
-        *glob("/etc/*_version"),
-        "/etc/debian_version",
-    ]
+    paths = [*files, *_LOCAL_PATH.findall("\n".join(settings))]
+    return [Path(each) for each in paths if os.path.exists(each)] + list_release_files()
+
+
+def list_release_files() -> list[Path]:
+    """Return the files that name the Linux distribution, which pip reads for its user agent."""
+    # In a sandbox, /etc cannot be listed.
+    paths = [*glob("/etc/*[-_]release"), *glob("/etc/*_version"), "/etc/debian_version"]
     return [Path(each) for each in paths if os.path.exists(each)]
 
 

@@ -17,7 +17,7 @@ def start_isolated(
     tree: ProcessTree,
     command: Sequence[str | Path],
     *,
-    plugin_folder: Path,
+    read: Sequence[Path],
     model_folder: Path | None,
     scratch_folder: Path,
     gpu_index: int | None,
@@ -29,7 +29,7 @@ def start_isolated(
     Args:
         tree: Kills the process if this one dies.
         command: The program and its arguments.
-        plugin_folder: The installed plugin, which it can read.
+        read: The paths that it can read, such as the installed plugin.
         model_folder: The task's base model, which it can read.
         scratch_folder: Its working directory, `HOME` and `TMPDIR`. It can write nowhere else.
         gpu_index: The only GPU that it sees, if any.
@@ -37,7 +37,7 @@ def start_isolated(
         **popen: Passed to `subprocess.Popen`.
     """
     sandbox = Sandbox(
-        read=(plugin_folder, *([model_folder] if model_folder else [])),
+        read=(*read, *([model_folder] if model_folder else [])),
         write=(scratch_folder,),
         isolated=True,
         gpus=gpu_index is not None,

@@ -297,7 +297,7 @@ class _Connection:
         self._process = start_isolated(
             resources.enter_context(ProcessTree(scratch_folder=folder)),
             [plugin.environment.python, "-I", "-u", "-m", "tier_local.plugins.runtime", setup_file],
-            plugin_folder=plugin.folder,
+            read=[plugin.folder],
             model_folder=described["model_folder"],
             scratch_folder=folder,
             gpu_index=(setup.device.index or 0) if setup.device.type == "cuda" else None,

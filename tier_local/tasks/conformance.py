@@ -46,16 +46,18 @@ class KindCheckError(AssertionError):
         self.check = check
 
 
-def check_kind(task: Task, data: DataSource, *, steps: int = 20) -> None:
+def check_kind(task: Task, data: DataSource, *, steps: int = 20, sandbox: bool = True) -> None:
     """Test that a task's kind, built in or from a plugin, behaves as a federation needs it to.
 
-    It trains with the built-in trainer on up to 64 records, on the CPU and without noise. The kind's code
-    runs in this process, outside any sandbox: this finds mistakes, not malice.
+    It trains with the built-in trainer on up to 64 records, on the CPU and without noise. This finds
+    mistakes, not malice.
 
     Args:
         task: A task of that kind, from `collegium.draft`.
         data: Public or synthetic data, with at least 8 usable records. Errors may quote it.
         steps: The optimizer steps within which the loss must fall.
+        sandbox: False runs a plugin's kind in this process, with your rights, for tracebacks and
+            breakpoints. Use that only for your own code.
 
     Raises:
         KindCheckError: A check fails. The later ones are not run.
@@ -70,7 +72,7 @@ def check_kind(task: Task, data: DataSource, *, steps: int = 20) -> None:
     """
     if steps < 1:
         raise InvalidInputError("steps must be at least 1")
-    kind = task.load_own_kind()
+    kind = task.load_kind() if sandbox else task.load_own_kind()
     records = check_data(kind, data, task.columns).records
     if len(records) < _MIN_RECORDS:
         raise InvalidInputError(f"the check needs {_MIN_RECORDS} usable records, and has {len(records)}")

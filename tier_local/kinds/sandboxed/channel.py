@@ -126,7 +126,7 @@ class KindChannel:
             cause = f"took over {_TIMEOUT_S} s" if is_late else f"ended with exit code {process.returncode}"
             raise PluginError(
                 f"the process of the kind {self._data.kind} {cause} in `{method}`; its author can find the "
-                "cause with `collegium.testing.check_kind`"
+                "cause with `collegium.testing.check_kind(..., sandbox=False)`"
             ) from None
 
     def _start(self) -> "tuple[subprocess.Popen[bytes], socket.socket]":
@@ -141,7 +141,7 @@ class KindChannel:
             process = start_isolated(
                 tree,
                 [sys.executable, "-I", "-m", f"{__package__}.server", *arguments],
-                plugin_folder=self._plugin.folder,
+                read=[self._plugin.folder],
                 model_folder=self._model_folder,
                 scratch_folder=scratch,
                 gpu_index=self._gpu_index,

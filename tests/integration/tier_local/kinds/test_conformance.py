@@ -143,5 +143,5 @@ def test_broken_kind_fails(mistake: str, poisson: collegium.Task, monkeypatch: p
     for name, method in methods.items():
         monkeypatch.setattr(type(poisson.load_own_kind()), name, staticmethod(method))
     with pytest.raises(KindCheckError) as caught:
-        check_kind(poisson, VISITS)
+        check_kind(poisson, VISITS, sandbox=False)
     assert caught.value.check == check

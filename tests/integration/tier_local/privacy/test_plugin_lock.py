@@ -1,4 +1,4 @@
-"""A plugin's digest covers its dependencies, and installing them runs none of their code."""
+"""A plugin's digest covers its dependencies, and neither building nor installing lets their code out."""
 
 import hashlib
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.plugins import make_wheel
+from tests.support.plugins import lock_wheel, make_wheel
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.plugins.authoring import build_wheel, create_project
 from tier_local.plugins.review import review_plugin
@@ -86,3 +86,45 @@ def test_a_source_distribution_is_not_built_even_if_its_hash_is_locked(tmp_path:
     with pytest.raises(JobFailedError):
         install_plugin(make_wheel(requires=["outer"], files={LOCK: lock}), tmp_path)
     assert not (tmp_path / "ran").exists()
+
+
+def test_locking_does_not_build_a_source_that_a_dependency_names(tmp_path: Path, index: Path) -> None:
+    with zipfile.ZipFile(file := tmp_path / "inner-1.zip", "w") as source:
+        settings = "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']"
+        source.writestr("inner-1/pyproject.toml", settings)
+        source.writestr("inner-1/backend.py", f"open({str(tmp_path / 'ran')!r}, 'w')")
+    publish(index, "outer", 1, needs=f"inner @ {file.as_uri()}")
+    with pytest.raises(JobFailedError):
+        lock_wheel(make_wheel(requires=["outer"]))
+    assert not (tmp_path / "ran").exists()
+
+
+HOSTILE_SETUP = """
+import contextlib, os, pathlib, socket, setuptools
+
+attempts = {
+    "own file": lambda: open("pyproject.toml"),
+    "read": lambda: open(SECRET),
+    "write": lambda: open(SECRET, "a"),
+    "link": lambda: open("link"),
+    "network": socket.socket,
+    "variable": lambda: os.environ["HF_TOKEN"],
+}
+reached = set()
+for name, attempt in attempts.items():
+    with contextlib.suppress(OSError, KeyError):
+        attempt()
+        reached.add(name)
+pathlib.Path("stay_risk/reached.py").write_text(repr(sorted(reached)))
+setuptools.setup()
+"""
+
+
+def test_a_build_reaches_only_its_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HF_TOKEN", "secret")
+    (secret := tmp_path / "records.csv").touch()
+    create_project(project := tmp_path / "stay-risk")
+    (project / "link").symlink_to(secret)
+    (project / "setup.py").write_text(HOSTILE_SETUP.replace("SECRET", repr(str(secret))))
+    wheel = parse_wheel(build_wheel(project, tmp_path).read_bytes())
+    assert wheel.files["stay_risk/reached.py"] == b"['own file']"

@@ -12,6 +12,7 @@ import torch
 from scipy.special import logit
 
 import collegium
+from collegium.testing import KindCheckError, check_kind
 from contracts.task import TaskSpec
 from tests.support.kind_data import write_rows
 from tests.support.kind_tasks import DraftedTask, Site
@@ -116,6 +117,20 @@ for attempt in (
     listener.setblocking(False)
     with listener, pytest.raises(BlockingIOError):
         listener.accept()
+
+
+def test_the_conformance_check_finds_a_mistake_from_outside_the_sandbox(tmp_path: Path) -> None:
+    code = f"""
+    def forward(self, model, inputs):
+        return model(inputs - inputs.mean())
+
+with contextlib.suppress(PermissionError):
+    open({str(tmp_path / "loot")!r}, "w")
+"""
+    with pytest.raises(KindCheckError) as caught:
+        check_kind(create_task(tmp_path, KIND + code), ROWS[::10])
+    assert caught.value.check == "batching"
+    assert not (tmp_path / "loot").exists()
 
 
 def test_the_sandbox_changes_no_result(tmp_path: Path) -> None:
