@@ -105,8 +105,8 @@ def draft(
             default the `model`. Every network gets its weights, and each hospital has to accept them.
         flockit: FLockit's `conf.yaml`, which supplies the adapter's and the training settings, and by default
             the `model`. `warn` receives each key that the task does not honour.
-        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and its
-            kind runs in a sandbox. Building a folder runs its build backend outside: pass only your own.
+        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and all
+            its code runs in a sandbox.
         trainer: The name of the plugin's trainer.
         script: A Python file for NVFlare's Client API, FLock's SDK or Flower's `ClientApp`, which trains
             instead. Its folder becomes the plugin, and it is tried on the data in a sandbox. `kind` may then
