@@ -5,8 +5,8 @@ cached, a forward pass skips them. The model still builds its own masks and posi
 no architecture-specific code; `ActivationCache.is_exact` verifies it.
 
 Rounding depends on which examples share a forward pass. States are therefore computed and cached for whole
-groups of examples, which the dataset alone determines. A result is then bit-identical whether the cache was
-warm, cold or partly evicted.
+groups of examples, which only the dataset and the token budget determine. A result is then bit-identical
+whether the cache was warm, cold or partly evicted.
 
 Shapes: B batch size, T sequence length, H hidden size.
 """
@@ -23,6 +23,7 @@ from torch.nn.utils.rnn import pad_sequence
 from tier_local.devices import upload
 from tier_local.kinds.language.encoding import Batch, Example, batches_by_length
 from tier_local.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, patch_forward, run_until
+from tier_local.training.token_budget import TokenBudget
 
 MAX_BYTES = 512 << 20
 _GROUP_TOKENS = 768
@@ -85,17 +86,21 @@ class ActivationCache:
         """Return whether the activations of this many tokens fit into the cache."""
         return tokens * self._model.hidden_state_bytes <= self._max_bytes
 
-    def hidden_states(self, rows: Sequence[Example], groups: Groups | None = None) -> Tensor:
+    def hidden_states(
+        self, rows: Sequence[Example], groups: Groups | None = None, budget: TokenBudget | None = None
+    ) -> Tensor:
         """Run the decoder from the cached activations, and return its last hidden states, `(B, T, H)`.
 
         Args:
             rows: The batch. Missing activations are computed and cached.
             groups: The result of `group_examples` for the dataset. A row without a group, such as a window
                 of a long record, is computed alone. Default: the batch is one group.
+            budget: Divides each of the `groups`, which can be larger than the batch. Default: no limit.
         """
         if groups is None:
             return self._run_upper(rows, self._lookup(rows))
-        return self._run_upper(rows, [self._lookup_row(row, groups.get(row, [row])) for row in rows])
+        budget = budget or TokenBudget()
+        return self._run_upper(rows, [self._lookup_row(row, groups.get(row, [row]), budget) for row in rows])
 
     @torch.no_grad()
     def is_exact(self) -> bool:
@@ -108,10 +113,15 @@ class ActivationCache:
             return False
         return torch.equal(split_BTH, self._model.hidden_states(self._input_ids(rows)))
 
-    def _lookup_row(self, row: Example, group: Sequence[Example]) -> Tensor:
+    def _lookup_row(self, row: Example, group: Sequence[Example], budget: TokenBudget) -> Tensor:
+        def lookup(part: slice) -> list[Tensor]:
+            return self._lookup(group[part]) if row in group[part] else []
+
         # Another member's error must not become this row's. Its own error recurs below.
         with suppress(Exception), self._model.set_packing(self._packs_groups):
-            return self._lookup(group)[group.index(row)]
+            for part, states in budget.map(lookup, [each.length for each in group]):
+                if states:
+                    return states[group[part].index(row)]
         return self._lookup([row])[0]
 
     def _lookup(self, group: Sequence[Example]) -> list[Tensor]:

@@ -124,10 +124,11 @@ class CausalLmModel(TaskModel[Example]):
     def _backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         padded = Batch.collate(batch)
         positions = self._objective.target_positions(padded)
+        budget = self.budget if self._spec.privacy is None else self.budget.copy()
         hidden_BTH = (
             self._model.hidden_states(self._input_ids(padded))
             if self._activations is None or self._training_groups is None
-            else self._activations.hidden_states(batch, self._training_groups)
+            else self._activations.hidden_states(batch, self._training_groups, budget)
         )
         hidden_NH = _gather(hidden_BTH, positions)
         # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.

@@ -1,6 +1,7 @@
 """A pass that runs out of memory is repeated in smaller ones, with the same result."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -9,6 +10,7 @@ import torch
 
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.local_policies import make_private
+from tests.support.task_specs import changed
 from tests.support.workers import assert_close, ignore
 from tier_local.data.records import Message
 from tier_local.kinds import load_kind
@@ -110,3 +112,26 @@ def test_private_patients_who_share_a_pass_are_divided(chat: ChatTask) -> None:
     actual, expected = small.sum_private_gradients(patients), large.sum_private_gradients(patients)
     assert (large.passes, small.passes) == ([100], [100, 40, 40, 20])
     assert (actual - expected).norm() < 1e-5 * expected.norm()
+
+
+@pytest.fixture(scope="module")
+def cached(chat: ChatTask) -> ChatTask:
+    """Return a task whose lowest block runs only to fill the activation cache."""
+    adapter = {"method": "lora", "rank": 4, "alpha": 8, "layers_to_transform": [1]}
+    return replace(chat, spec=changed(chat.spec, adapter=adapter))
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+@pytest.mark.parametrize("budget", [45, 1000])
+def test_the_activation_cache_is_filled_within_the_budget(
+    cached: ChatTask, budget: int, is_private: bool
+) -> None:
+    small = SmallDevice(cached, 45, is_private=is_private, micro_batch_tokens=budget)
+    losses = []
+    for site in (small, SmallDevice(cached, 1000, is_private=is_private)):
+        (row,) = site.model.prepare_training(make_examples([20] * 8), [5], 8)
+        losses.append(site.model.backward([row], np.ones(1)))
+    torch.testing.assert_close(*losses, rtol=1e-5, atol=0)
+    # The last is the row's own pass, which skips the block.
+    assert small.passes == ([40, 20] if budget == 45 else [160, 80, 40, 20])
+    assert small.learner.get_budget().was_reduced == (budget > 45 and not is_private)
