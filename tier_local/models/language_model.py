@@ -169,6 +169,29 @@ def load_unused_tensors(folder: Path) -> dict[str, Tensor]:
     return tensors
 
 
+def merge_weights(adapted: Any) -> Any:
+    """Merge a PEFT model. A tied head stays tied only if the adapter has changed it like the embeddings."""
+    was_tied = getattr(adapted.config, "tie_word_embeddings", False)
+    _unshare_parameters(adapted)
+    merged = adapted.merge_and_unload()
+    embeddings, head = merged.get_input_embeddings(), merged.get_output_embeddings()
+    is_tied = was_tied and torch.equal(embeddings.weight, head.weight)
+    merged.config.tie_word_embeddings = merged.config.get_text_config().tie_word_embeddings = is_tied
+    if is_tied:
+        head.weight = embeddings.weight
+    return merged
+
+
+def _unshare_parameters(model: torch.nn.Module) -> None:
+    """Give each module its own weights. Merging into tied embeddings would otherwise change the head too."""
+    seen = set()
+    for module in model.modules():
+        for name, parameter in list(module.named_parameters(recurse=False)):
+            if parameter in seen:
+                setattr(module, name, torch.nn.Parameter(parameter.clone(), requires_grad=False))
+            seen.add(parameter)
+
+
 def save_whole_model(model: Any, unused: Mapping[str, Tensor], model_folder: Path, folder: Path) -> None:
     """Save a model with the `unused` tensors and the other files of its base model in `model_folder`.
 

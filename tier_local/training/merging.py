@@ -6,7 +6,6 @@ PEFT itself loads the folder, so every method that it can merge works. The resul
 from pathlib import Path
 from typing import Any
 
-import torch
 from peft import PeftConfig, PeftModel, PeftType
 from safetensors import safe_open
 from transformers import GenerationConfig
@@ -20,6 +19,7 @@ from tier_local.models.language_model import (
     load_model_as_stored,
     load_model_for_merging,
     load_unused_tensors,
+    merge_weights,
     save_whole_model,
 )
 from tier_local.models.model_files import copy_licences
@@ -81,7 +81,7 @@ def _merge(adapter: Path, model_folder: Path, out: Path) -> None:
     rows = [[*tokenizer.encode(_PROBE), len(tokenizer) - 1]]
     expected = compute_logits(adapted, rows)
 
-    merged = _merge_weights(adapted)
+    merged = merge_weights(adapted)
     has_own_config = (adapter / "generation_config.json").is_file()
     generation = GenerationConfig.from_pretrained(adapter) if has_own_config else merged.generation_config
     tokenizer.save_pretrained(out)
@@ -109,26 +109,3 @@ def _load_with_peft(adapter: Path, model_folder: Path) -> Any:
     if unmatched := [*loaded.missing_keys, *loaded.unexpected_keys]:
         raise ValueError(f"it and the base model differ in {min(unmatched)}; check --model")
     return adapted.eval()
-
-
-def _merge_weights(adapted: Any) -> Any:
-    """Merge, and keep a tied head tied if the adapter has changed it like the embeddings."""
-    was_tied = getattr(adapted.config, "tie_word_embeddings", False)
-    _unshare_parameters(adapted)
-    merged = adapted.merge_and_unload()
-    embeddings, head = merged.get_input_embeddings(), merged.get_output_embeddings()
-    is_tied = was_tied and torch.equal(embeddings.weight, head.weight)
-    merged.config.tie_word_embeddings = merged.config.get_text_config().tie_word_embeddings = is_tied
-    if is_tied:
-        head.weight = embeddings.weight
-    return merged
-
-
-def _unshare_parameters(model: torch.nn.Module) -> None:
-    """Give each module its own weights. Merging into tied embeddings would otherwise change the head too."""
-    seen = set()
-    for module in model.modules():
-        for name, parameter in list(module.named_parameters(recurse=False)):
-            if parameter in seen:
-                setattr(module, name, torch.nn.Parameter(parameter.clone(), requires_grad=False))
-            seen.add(parameter)

@@ -55,6 +55,7 @@ from tier_local.models.language_model import (
     load_model_as_stored,
     load_model_for_merging,
     load_unused_tensors,
+    merge_weights,
     save_whole_model,
 )
 from tier_local.models.model_files import copy_licences
@@ -173,20 +174,15 @@ def _write_merged(
     base = load_model_for_merging(model_folder, spec.base_model.precision)
     if dtype is not None:
         base.to(dtype)
-    if isinstance(spec.adapter, Lora) and spec.adapter.adapts_head:
-        _untie_head(base)
     attached = attach(base, spec.adapter)
     attached.load(tensors)
-    module: Any = attached.module
-    model = module if isinstance(spec.adapter, FullFineTuning) else module.merge_and_unload()
+    model: Any = attached.module
+    if isinstance(spec.adapter, Lora) and spec.adapter.adapts_head:
+        with ignore_peft_warnings():
+            model = merge_weights(model)
+    elif not isinstance(spec.adapter, FullFineTuning):
+        model = model.merge_and_unload()
     save_whole_model(model, unused, model_folder, folder)
-
-
-def _untie_head(model: Any) -> None:
-    """Give the head its own weights, so that merging into it leaves the embeddings as in training."""
-    head = model.get_output_embeddings()
-    head.weight = torch.nn.Parameter(head.weight.clone(), requires_grad=False)
-    model.config.tie_word_embeddings = model.config.get_text_config().tie_word_embeddings = False
 
 
 def _build_generation_config(

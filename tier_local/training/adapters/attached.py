@@ -29,7 +29,8 @@ def ignore_peft_warnings() -> Iterator[None]:
         # PEFT detects transposed weights (Conv1D) itself, and warns that it did.
         warnings.filterwarnings("ignore", message="fan_in_fan_out is set to")
         # LoRA on a tied head is meant to leave the embeddings alone, and an export unties them.
-        warnings.filterwarnings("ignore", message="Model has `tie_word_embeddings=True`")
+        warnings.filterwarnings("ignore", message="Model (has|with) `tie_word_embeddings=True`")
+        warnings.filterwarnings("ignore", message="Input and output embeddings are no longer tied")
         yield
 
 
