@@ -18,6 +18,7 @@ from transformers import AutoTokenizer
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData, ShortName
+from contracts.task.peft_config import PEFT_CONFIG_FILE
 from tier_local.data.cells import parse_list, parse_text
 from tier_local.data.disclosure import list_shared
 from tier_local.data.records import InvalidRecordError
@@ -39,6 +40,7 @@ from tier_local.kinds.module import (
 )
 from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, load_exported_encoder, save_encoder
 from tier_local.models.auto_class import load_config
+from tier_local.models.model_files import copy_companion_files
 from tier_local.models.model_size import get_context_length
 from tier_local.training.adapters import AttachedAdapter
 
@@ -152,7 +154,10 @@ class _FineTuned(_TextEncoder[_OptionsT]):
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export for PEFT or Transformers."""
         self._tokenizer.save_pretrained(folder)
-        return save_encoder(model, self._auto_class, _CALL, options, folder)
+        usage = save_encoder(model, self._auto_class, _CALL, options, folder)
+        if not (folder / PEFT_CONFIG_FILE).exists():
+            copy_companion_files(self.model_folder, folder)
+        return usage
 
     def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
         """Compare the exported tokenizer with the trainer's, and load the model."""

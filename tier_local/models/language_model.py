@@ -10,7 +10,6 @@ Shapes: B batch size, T sequence length, H hidden size, N selected positions, V 
 from __future__ import annotations
 
 import re
-import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
@@ -29,12 +28,7 @@ from tier_local.models import packing
 from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.float32_copy import find_float32_copy
 from tier_local.models.mapped_weights import exempt_from_memory_limit
-from tier_local.models.model_files import (
-    CONFIG_FILE,
-    PROCESSOR_TEMPLATE_FILE,
-    list_companion_files,
-    list_model_files,
-)
+from tier_local.models.model_files import CONFIG_FILE, copy_companion_files, list_model_files
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -202,10 +196,7 @@ def save_whole_model(model: Any, unused: Mapping[str, Tensor], model_folder: Pat
     # The published one may be invalid, and would not be saved.
     model.generation_config = GenerationConfig()
     model.save_pretrained(folder, state_dict=model.state_dict() | unused)
-    # A processor would prefer its own template file to the one used in training. The card comes last.
-    for file in list_companion_files(model_folder):
-        if file.name not in (PROCESSOR_TEMPLATE_FILE, "README.md") and not (folder / file.name).exists():
-            shutil.copyfile(file, folder / file.name)
+    copy_companion_files(model_folder, folder)
 
 
 @torch.inference_mode()

@@ -49,10 +49,22 @@ SMALL_FILES = (
     "video_preprocessor_config.json",
     "processor_config.json",
 )
+_MISTRAL_FILES = ("tekken.json", "params.json", "tokenizer.model.v3", "tokenizer.model.v7")
+EXPORT_ONLY_FILES = (
+    *_MISTRAL_FILES,
+    "SYSTEM_PROMPT.txt",
+    "sentencepiece.bpe.model",
+    "spiece.model",
+    "spm.model",
+)
+"""Cached only beside a `tokenizer.json`, without which Transformers would build the tokenizer from them."""
+_SUPERSEDED_FILES = (*_MISTRAL_FILES, PROCESSOR_TEMPLATE_FILE)
+"""Some loaders prefer these to the config, the tokenizer and the chat template of training."""
+_SUPERSEDED_FOLDER = "original"
 _TOKENIZER_FILES = (TOKENIZER_FILE, "tokenizer.model", "vocab.json", "vocab.txt")
 _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")
 _WEIGHTS = re.compile(r".*\.(safetensors|bin|pt|pth|ckpt|h5|msgpack|onnx|gguf)(\.index\.json)?")
-_LICENCES = re.compile(r"(licen[cs]e|notice|copying|use_policy)\b", re.IGNORECASE)
+_LICENCES = re.compile(r"(licen[cs]e|notice|copying|use_policy|usage_policy)\b", re.IGNORECASE)
 _LFS_POINTER = b"version https://git-lfs"
 _HASH_CACHE_FILE = ".checked.json"
 _BOOKKEEPING = re.compile(rf"{re.escape(_HASH_CACHE_FILE)}|{re.escape(PARTIAL_PREFIX)}[0-9a-f]{{16}}")
@@ -74,7 +86,8 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
             )
         raise InvalidInputError(f"{folder} is not a model folder: it has no {CONFIG_FILE}")
     weights = tuple(_weight_files(folder))
-    small = tuple(name for name in SMALL_FILES if (folder / name).is_file())
+    extra = EXPORT_ONLY_FILES if (folder / TOKENIZER_FILE).is_file() else ()
+    small = tuple(name for name in (*SMALL_FILES, *extra) if (folder / name).is_file())
     if not set(small) & {*_TOKENIZER_FILES, IMAGE_PROCESSOR_FILE}:
         raise InvalidInputError(
             f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed, or for an image model "
@@ -83,12 +96,18 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
     return tuple(sorted((*weights, *small)))
 
 
-def list_companion_files(folder: Path) -> list[Path]:
-    """Return all of a cached model's files that are neither weights, in any format, nor the cache's own."""
-    files = sorted(filter(Path.is_file, folder.iterdir()))
-    return [
-        each for each in files if not (_WEIGHTS.fullmatch(each.name) or _BOOKKEEPING.fullmatch(each.name))
-    ]
+def copy_companion_files(model_folder: Path, folder: Path) -> None:
+    """Complete a saved model in `folder` with the files of its cached base model, except weights and card.
+
+    Existing files are kept. Those that could override them go into the subfolder `original`.
+    """
+    for file in filter(Path.is_file, model_folder.iterdir()):
+        if _WEIGHTS.fullmatch(name := file.name) or _BOOKKEEPING.fullmatch(name) or name == "README.md":
+            continue
+        target = folder / _SUPERSEDED_FOLDER / name if name in _SUPERSEDED_FILES else folder / name
+        if not target.exists():
+            target.parent.mkdir(exist_ok=True)
+            shutil.copyfile(file, target)
 
 
 def compute_model_digest(folder: Path) -> str:

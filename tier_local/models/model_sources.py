@@ -18,6 +18,7 @@ from tier_local.errors import InvalidInputError, summarize_error
 from tier_local.models.auto_class import is_encoder, load_config, resolve_auto_class
 from tier_local.models.model_files import (
     CONFIG_FILE,
+    EXPORT_ONLY_FILES,
     INDEX_FILE,
     SMALL_FILES,
     WEIGHTS_FILE,
@@ -26,7 +27,16 @@ from tier_local.models.model_files import (
     read_shard_names,
 )
 
-_LICENCES = ("LICENSE", "LICENSE.txt", "LICENSE.md", "NOTICE", "NOTICE.txt", "USE_POLICY.md")
+_LICENCES = (
+    "LICENSE",
+    "LICENSE.txt",
+    "LICENSE.md",
+    "NOTICE",
+    "NOTICE.txt",
+    "NOTICE.md",
+    "USE_POLICY.md",
+    "USAGE_POLICY",
+)
 """Licence files that are downloaded with a model, if it has them."""
 
 _GGUF_PART = re.compile(r"\.gguf\.part\d+$")
@@ -94,7 +104,7 @@ def _from_hub(source: HubSource, target: Path) -> None:
         def fetched(file: str) -> bool:
             return _download_file(source.name, file, revision=source.revision, local_dir=folder) is not None
 
-        for name in (*SMALL_FILES, *_LICENCES):
+        for name in (*SMALL_FILES, *EXPORT_ONLY_FILES, *_LICENCES):
             fetched(name)
         # Check first, because downloading the weights can take hours.
         _require_known_architecture(folder)

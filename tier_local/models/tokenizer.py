@@ -26,7 +26,10 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
     from transformers import AutoTokenizer
 
     try:
-        tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+        # Otherwise a site that has `mistral-common` would read `tekken.json`, and get other tokens.
+        tokenizer = AutoTokenizer.from_pretrained(
+            folder, local_files_only=True, trust_remote_code=False, mistral_format=False
+        )
         if tokenizer.chat_template is None:
             _load_processor_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
     except Exception as error:  # `tokenizers` raises plain Exception.

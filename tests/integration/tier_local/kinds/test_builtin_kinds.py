@@ -61,6 +61,8 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     name, make_rows, model_type, changes, metric = CASES[case]
     save = kind_data.save_tiny_image_model if make_rows is make_images else kind_data.save_tiny_encoder
     base = model_type and save(tmp_path / "base", model_type)
+    if case == "roberta":
+        (base / "sentencepiece.bpe.model").touch()
     task = DraftedTask(tmp_path, name, make_rows(200), ["--model", base] if base else [], **changes)
     assert all(column in "".join(describe_task(task.spec)) for column in task.spec.data.columns)
 
@@ -96,6 +98,7 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     for number, options in enumerate([["--merged"], ["--base", base]] if is_lora else [[]]):
         out = tmp_path / f"export-{number}"
         run("export", trained.parent, out, *options, task.cache)
+        assert (out / "sentencepiece.bpe.model").exists() == (case == "roberta" and "--merged" in options)
         outputs = run_card(out, rows[0])
         if (out / "model.onnx").exists():
             inputs = example.inputs if case == "series" else example.inputs[None]

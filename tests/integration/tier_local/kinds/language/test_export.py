@@ -12,7 +12,8 @@ import peft
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
-from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, AutoTokenizer
+from transformers.models.auto.tokenization_auto import TOKENIZER_MAPPING_NAMES
 
 from contracts.adapter.manifest import Manifest
 from contracts.digests import ZERO_DIGEST
@@ -193,7 +194,6 @@ def test_vision_language_model_is_exported_whole_as_its_published_class(family: 
     cached = model_cache.find(
         model_cache.pin_digest(BaseModelSpec(source=source, digest=ZERO_DIGEST), cache), cache
     )
-    (cached / "tekken.json").write_text("{}")
     trained = Trained(WEIGHTS[0], cached)
     adapter.mkdir()
     export_model(trained.spec, trained.tensors, cached, ExportOptions(str(base)), adapter)
@@ -204,7 +204,33 @@ def test_vision_language_model_is_exported_whole_as_its_published_class(family: 
     assert count_parameters(merged) == count_parameters(base)
     assert (merged / "preprocessor_config.json").read_text() == '{"size": 28}'
     assert load_file(merged / "model.safetensors").keys() == weights.keys()
-    assert (merged / "tekken.json").is_file()
+
+
+def test_mistrals_own_files_are_exported_but_never_replace_the_tokenizer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # As if `mistral-common` were installed.
+    monkeypatch.setitem(TOKENIZER_MAPPING_NAMES, "mistral", "MistralCommonBackend")
+    monkeypatch.setattr(
+        "transformers.integrations.mistral.tokenizer.is_mistral_common_available", lambda: True
+    )
+    base, merged = tmp_path / "base", tmp_path / "merged"
+    config = AutoConfig.for_model("mistral", **TINY | {"vocab_size": 300})
+    AutoModelForCausalLM.from_config(config).save_pretrained(base)
+    make_tokenizer().save_pretrained(base)
+    paths = [Path("original/tekken.json"), Path("original/params.json"), Path("SYSTEM_PROMPT.txt")]
+    for path in paths:
+        (base / path.name).write_text(path.name)
+    # Transformers now turns to that package for the published folder.
+    with pytest.raises((ImportError, NameError)):
+        AutoTokenizer.from_pretrained(base)
+
+    _, cached = model_cache.fetch_for_draft(str(base), tmp_path / "cache")
+    trained = Trained(WEIGHTS[0], cached)
+    export_model(trained.spec, trained.tensors, cached, ExportOptions(), merged)
+
+    assert all((merged / path).read_text() == path.name for path in paths)
+    assert run_card(merged)["tokenizer"].encode("fever") == make_tokenizer().encode("fever")
 
 
 @pytest.mark.parametrize("data", [{"kind": "text"}, {"kind": "chat", "template": "plain"}])
