@@ -69,6 +69,10 @@ class InvalidInputError(InnerRoundError):
     exit_code = ExitCode.BAD_INPUT
 
 
+class RecordsTooLongError(InvalidInputError):
+    """Many of a classifier's texts exceed `max_tokens`, and the user must choose what becomes of them."""
+
+
 class ModelNotFoundError(InvalidInputError):
     """A task's base model is not in the cache."""
 

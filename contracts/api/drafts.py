@@ -72,7 +72,7 @@ class TaskDraft(BaseModel):
     tasks, and `strata` to `chat` tasks. `max_tokens` and the training fields from `steps` to `rule`
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
     (all, if empty); the list is not stored on chain. A `choices` task has no windows, so there a `too_long`
-    of `split` means `cut`.
+    of `split` means `skip`.
 
     The kind `template` keeps the template's whole data section. Any model other than a causal language model
     needs it. `tolerance` and `min_improvement` are in nats, and default to the template's, if it has them.

@@ -5,6 +5,7 @@ import random
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,7 +17,7 @@ from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.records import TRAINING_FILE, count_lines
 from tier_local.data.row_files import Row, RowFile
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, RecordsTooLongError
 from tier_local.models.model_size import count_parameters, recommend_learning_rate
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.tasks import drafting
@@ -142,9 +143,19 @@ def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[
         InvalidInputError: The file or the model cannot be used.
     """
     file, named = SampledRows.sample(data.file), parse_assignments(data.columns, "--column")
-    task = drafting.draft(
-        [file], data.model, model_cache=model_cache, columns=named, one_row_per_person=data.one_row_per_person
-    ).expand()
+    draft = partial(
+        drafting.draft,
+        [file],
+        data.model,
+        model_cache=model_cache,
+        columns=named,
+        one_row_per_person=data.one_row_per_person,
+    )
+    try:
+        task = draft().expand()
+    except RecordsTooLongError:
+        # The demo takes no options. The draft warns, and says how many records it truncates.
+        task = draft(options={"too_long": "cut"}).expand()
     task, checked = _check_records(task.update(data={"min_stratum_records": 1}), file)
     # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
     groups = (

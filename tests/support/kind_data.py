@@ -76,7 +76,7 @@ def make_images(count: int, seed: int = 0) -> Rows:
     ]
 
 
-def save_tiny_encoder(folder: Path, model_type: str = "bert") -> Path:
+def save_tiny_encoder(folder: Path, model_type: str = "bert", positions: int = 64) -> Path:
     """Save a masked language model, which has neither a pooler nor a classification head."""
     import torch
     from transformers import AutoConfig, AutoModelForMaskedLM, BertTokenizer
@@ -89,7 +89,7 @@ def save_tiny_encoder(folder: Path, model_type: str = "bert") -> Path:
     config = AutoConfig.for_model(
         model_type,
         vocab_size=len(tokens),
-        max_position_embeddings=64,
+        max_position_embeddings=positions,
         pad_token_id=0,
         initializer_range=0.1,
         **sizes,

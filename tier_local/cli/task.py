@@ -37,7 +37,11 @@ def draft(
     rounds: Annotated[int, typer.Option(min=1, help="Rounds to train for.")] = DEFAULT_ROUNDS,
     out: Annotated[Path, typer.Option(help="New .toml file for the draft.")] = Path("task.toml"),
     option: Annotated[
-        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Set an option of --kind. Repeatable.")
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=VALUE",
+            help="Set an option of --kind, or a language model's max_tokens or too_long. Repeatable.",
+        ),
     ] = None,
     one_row_per_person: Annotated[
         bool,

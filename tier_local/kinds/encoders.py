@@ -25,7 +25,7 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.export_check import ExportMismatchError
-from tier_local.kinds.features import TOKEN_BINS
+from tier_local.kinds.features import TOKEN_BINS, fit_max_tokens
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
 from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
@@ -46,7 +46,7 @@ from tier_local.training.adapters import AttachedAdapter
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
-outputs = model(**tokenizer("Your text", truncation=True, return_tensors="pt")).logits"""
+outputs = model(**tokenizer("Your text", truncation={truncation}, return_tensors="pt")).logits"""
 _PROBE = "Is 38.5 °C a Fever? "
 _DEFAULT_TOKENS = 510
 _RESERVED_POSITIONS = 2
@@ -84,20 +84,34 @@ class _TextEncoder(ModuleKind[_OptionsT]):
         super().__init__(data, model_folder)
         if self.options.max_tokens > (limit := _get_token_limit(self.model_folder)):
             raise InvalidInputError(f"data/options: max_tokens can be at most {limit} for this base model")
-        try:
-            self._tokenizer = AutoTokenizer.from_pretrained(
-                model_folder, local_files_only=True, trust_remote_code=False, **self._tokenizer_options
-            )
-        except Exception as error:  # `tokenizers` raises plain Exception.
-            raise InvalidInputError(f"the base model's tokenizer cannot be read: {error}") from error
+        self._tokenizer = self._load_tokenizer(self.model_folder)
         self._tokenizer.model_max_length = self.options.max_tokens
         self._vocab_size = getattr(load_config(self.model_folder), "vocab_size", len(self._tokenizer))
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
-        """Choose a length that fits the base model."""
+        """Choose a length that fits the base model, and more than the default if the texts need it."""
         assert model_folder is not None
-        return {"max_tokens": min(_DEFAULT_TOKENS, _get_token_limit(model_folder))}
+        tokenizer, lengths = cls._load_tokenizer(model_folder), []
+        for row in rows:
+            with suppress(InvalidRecordError):
+                lengths.append(len(tokenizer(cls._read_text(row, data.inputs[0]), verbose=False).input_ids))
+        return {
+            "max_tokens": min(max(_DEFAULT_TOKENS, fit_max_tokens(lengths)), _get_token_limit(model_folder))
+        }
+
+    @classmethod
+    def _load_tokenizer(cls, model_folder: Path) -> Any:
+        try:
+            return AutoTokenizer.from_pretrained(
+                model_folder, local_files_only=True, trust_remote_code=False, **cls._tokenizer_options
+            )
+        except Exception as error:  # `tokenizers` raises plain Exception.
+            raise InvalidInputError(f"the base model's tokenizer cannot be read: {error}") from error
+
+    @staticmethod
+    def _read_text(fields: Fields, column: str) -> str:
+        return parse_text(column, fields[column])
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the bins of the examples' lengths."""
@@ -122,7 +136,10 @@ class _TextEncoder(ModuleKind[_OptionsT]):
             verbose=False,
         )
         if len(tokens.input_ids) > self.options.max_tokens:
-            reason = f'longer than max_tokens ({self.options.max_tokens}); too_long = "cut" would truncate it'
+            reason = (
+                f"longer than max_tokens ({self.options.max_tokens}); raise that option if the model allows, "
+                "or truncate with --option too_long=cut"
+            )
             raise InvalidRecordError(self.data.inputs[0], reason)
         if max(tokens.input_ids, default=0) >= self._vocab_size:
             # On a GPU the lookup would be a fatal CUDA error, which would end the whole job.
@@ -154,7 +171,8 @@ class _FineTuned(_TextEncoder[_OptionsT]):
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export for PEFT or Transformers."""
         self._tokenizer.save_pretrained(folder)
-        usage = save_encoder(model, self._auto_class, _CALL, options, folder)
+        call = _CALL.format(truncation=self.options.too_long == "cut")
+        usage = save_encoder(model, self._auto_class, call, options, folder)
         if not (folder / PEFT_CONFIG_FILE).exists():
             copy_companion_files(self.model_folder, folder)
         return usage
@@ -223,6 +241,10 @@ class TokenClassification(_FineTuned[TagOptions]):
                 'the tags are numbers; name them in order: --option \'tags=["O", "B-X"]\''
             )
         return {**super().calibrate(data, rows, model_folder), "tags": tags}
+
+    @staticmethod
+    def _read_text(fields: Fields, column: str) -> str:
+        return " ".join(_parse_words(fields, column))
 
     def parse(self, fields: Fields) -> tuple[list[int], list[int]]:
         """Return the token ids, and for each word's first token the index of its tag."""

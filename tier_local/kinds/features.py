@@ -13,11 +13,14 @@ from numpy.typing import ArrayLike
 from pydantic import Field
 
 from contracts.spec_model import SpecModel
-from tier_local.data.disclosure import MIN_PATIENTS, find_contribution_limit
+from tier_local.data.disclosure import MIN_PATIENTS, find_contribution_limit, find_shared_maximum
 
 UNUSUAL_BINS = ("(other)", "(missing)")
 _OUTLIER_RANGES = 10
 """A value this many times the central 90% range from the median is taken for a placeholder such as 99999."""
+_TOKENS_STEP = 64
+_TOKENS_HEADROOM = 1.25
+"""Leaves room for the longest records of a small sample, whose own lengths a draft must not show."""
 
 
 @dataclass(frozen=True)
@@ -94,3 +97,10 @@ def round_shares(counts: Mapping[str, int]) -> dict[str, float]:
 def round_to_two_digits(value: float) -> float:
     """Round to two significant digits."""
     return float(f"{value:.2g}")
+
+
+def fit_max_tokens(lengths: Sequence[int]) -> int:
+    """Return a limit that most records meet and that a draft may show, given one length for each patient."""
+    is_small = len(lengths) < 100 * MIN_PATIENTS
+    longest = _TOKENS_HEADROOM * find_shared_maximum(lengths) if is_small else np.percentile(lengths, 99)
+    return math.ceil(longest / _TOKENS_STEP) * _TOKENS_STEP

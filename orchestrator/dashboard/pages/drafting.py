@@ -21,7 +21,7 @@ router = PageRouter()
 
 STEPS = {
     "model": ("name", "purpose", "task_template"),
-    "records": ("kind", "system", "prompt", "labels", "example_text", "example_completion"),
+    "records": ("kind", "system", "prompt", "labels", "example_text", "example_completion", "too_long"),
     "training": (
         "steps",
         "epochs",

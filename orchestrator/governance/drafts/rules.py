@@ -245,7 +245,7 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
         settings["data"] = template.data.model_dump(include=_INHERITED_DATA_KEYS, exclude_none=True)
         settings["data"] |= _given(form, _DATA_FIELDS)
         if form.too_long == "split" and not get_tags(form.kind).learns_free_text:
-            settings["data"]["too_long"] = "cut"
+            settings["data"]["too_long"] = "skip"
         # The weights were chosen for the template's strata.
         if (form.labels or form.strata) == get_strata(template.data) and form.kind == template.data.kind:
             settings["data"] |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)

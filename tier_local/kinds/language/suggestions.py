@@ -4,7 +4,6 @@ From the data they contain only what `tier_local.data.disclosure` allows: a comm
 strata and added tokens, the labels' rounded frequencies, and a rounded length.
 """
 
-import math
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -12,15 +11,16 @@ from pathlib import Path
 from typing import Literal
 
 import numpy as np
+from pydantic import PositiveInt
 from transformers import PreTrainedTokenizerFast
 
+from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
 from contracts.task.defaults import Settings, merge_settings
 from tier_local.data.cells import merge_spellings, normalize_label
 from tier_local.data.disclosure import (
     MIN_PATIENTS,
     Tally,
-    find_shared_maximum,
     require_enough_patients,
     sum_records,
 )
@@ -28,14 +28,15 @@ from tier_local.data.identifier_columns import require_known_patients
 from tier_local.data.records import MAX_RECORD_BYTES, InvalidRecordError, Message, Record, RecordReader
 from tier_local.data.row_files import RowFile
 from tier_local.data.trainer_columns import infer_column_types
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, RecordsTooLongError
 from tier_local.kinds.base import DraftRequest
-from tier_local.kinds.features import round_shares
+from tier_local.kinds.features import fit_max_tokens, round_shares
 from tier_local.kinds.language.chat_templates import split_reasoning
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.kinds.language.untrained_tokens import find_untrained_tokens
 from tier_local.kinds.language.windows import plan_windows
+from tier_local.kinds.module import parse_options
 from tier_local.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.models.model_size import (
     count_parameters,
@@ -52,12 +53,11 @@ _MAX_NAME_CHARACTERS = 80
 _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
 _SAMPLE_RECORDS = 2000
-_TOKENS_STEP = 64
-_TOKENS_HEADROOM = 1.25
-"""Leaves room for the longest records of a small sample, whose own lengths a draft must not show."""
 _MAX_COMPLETION_TOKENS = 1024
 """Completion tokens that a draft leaves room for. Memory grows with length; the rest gets more windows."""
 _MIN_COVERAGE = 0.9
+_LONG_TAIL_FACTOR = 4
+"""Further room for a classifier if many texts are longer, but too few for a draft to show their length."""
 _FROZEN_A_RATE = 0.008
 _TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
 """Assumed without data. An admin who knows better changes the steps when drafting a task."""
@@ -65,6 +65,13 @@ _UNLIMITED_TOKENS = MAX_RECORD_BYTES
 """A `max_tokens` that no record exceeds."""
 _PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
 _ANY_CHAT = ChatData(kind="chat", max_tokens=_UNLIMITED_TOKENS)
+
+
+class _Options(SpecModel):
+    """The keys of `data` that the user can choose with `--option`."""
+
+    max_tokens: PositiveInt | None = None
+    too_long: Literal["skip", "cut", "split"] | None = None
 
 
 @dataclass
@@ -128,16 +135,21 @@ class _Sample:
     lengths: list[tuple[int, int]]
     added_tokens: set[int]
 
+    def mostly_fits(self, max_tokens: int) -> bool:
+        """Return whether nearly all patients have no longer record."""
+        return bool(np.mean([tokens <= max_tokens for tokens, _ in self.lengths]) >= _MIN_COVERAGE)
+
 
 def suggest_settings(request: DraftRequest) -> Settings:
     """Return the keys of a draft that suit the model and the data.
 
     Raises:
         InvalidInputError: There is no causal language model, or the files have no usable record.
+        RecordsTooLongError: Many of a classifier's texts do not fit, and the user has not chosen `too_long`.
     """
-    if (model := request.model_folder) is None or request.settings["data"]:
+    if (model := request.model_folder) is None or "kind" in request.settings["data"]:
         raise InvalidInputError(
-            "a causal language model needs --model, and neither --kind nor --option: its kind follows from "
+            "a causal language model needs --model, and no --kind: its kind follows from "
             "the columns. For any other model, pass --kind, such as --kind tabular-classification"
         )
     resolve_auto_class(config := load_config(model))
@@ -185,17 +197,10 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
         if stats.reasoning and tokenizer.chat_template is not None:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
         sample = _sample_records(stats, "plain", tokenizer, layouts)
-    data, (tokens, prompt_lengths) = sample.encoder.data, np.array(sample.lengths).T
-    needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
-    is_small = len(needed) < 100 * MIN_PATIENTS
-    longest = _TOKENS_HEADROOM * find_shared_maximum(needed) if is_small else np.percentile(needed, 99)
-    rounded = math.ceil(longest / _TOKENS_STEP) * _TOKENS_STEP
-    max_tokens = min(request.max_tokens or rounded, get_context_length(model) or _UNLIMITED_TOKENS)
-    section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
-    if is_common := bool(np.mean(tokens <= max_tokens) < _MIN_COVERAGE):
-        section["too_long"] = "cut" if data.labels else "split"
-    if message := _describe_long_records(sample, max_tokens, get_context_length(model), is_common=is_common):
-        request.warn(message)
+    data = sample.encoder.data
+    section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
+    # The user's options become keys of their own.
+    section |= _fit_length(request, sample, get_context_length(model)) | {"options": None}
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
@@ -217,27 +222,52 @@ def _fit_records(request: DraftRequest, model: Path) -> Settings:
     }
 
 
-def _describe_long_records(
-    sample: _Sample, max_tokens: int, context_length: int | None, *, is_common: bool
-) -> str | None:
-    """Say what becomes of the records that exceed `max_tokens`; None if they are few and nothing is lost."""
+def _fit_length(request: DraftRequest, sample: _Sample, context_length: int | None) -> dict[str, object]:
+    """Choose `max_tokens` and `too_long`, and report longer records. Only the user chooses to cut them."""
+    options = parse_options(_Options, request.settings["data"].get("options", {}))
+    is_classifier, too_long = bool(sample.encoder.data.labels), options.too_long
+    if is_classifier and too_long == "split":
+        raise InvalidInputError("a classifier has no windows; set too_long to cut or skip")
+    wanted = options.max_tokens or request.max_tokens or _suggest_max_tokens(sample)
+    max_tokens = min(wanted, context_length or wanted)
+    are_many = not sample.mostly_fits(max_tokens)
+    if are_many and not is_classifier:
+        too_long = too_long or "split"
+    elif are_many and request.max_tokens:
+        # FLockit's `cutoff_len` asks for it.
+        too_long = too_long or "cut"
+
     long = [each for each in sample.examples if sample.encoder.count_tokens(each) > max_tokens]
-    remedy = "use a model with a longer context" if max_tokens == context_length else "raise data.max_tokens"
-    if not sample.encoder.data.labels:
+    found = f"{len(long)} of {len(sample.examples)} sampled records do not fit into {max_tokens} tokens"
+    remedy = (
+        "use a model with a longer context"
+        if max_tokens == context_length
+        else "pass a higher --option max_tokens=N"
+    )
+    if too_long is None and are_many:
+        raise RecordsTooLongError(
+            f"{found}. To read them whole, {remedy}. Or pass --option too_long=cut to truncate them, or "
+            "--option too_long=skip to leave them out"
+        )
+    if not is_classifier and too_long in (None, "split"):
         skipped = sum(not plan_windows(each.loss_mask, max_tokens) for each in long)
         effect = f"{len(long) - skipped} are split into windows and {skipped} skipped"
         if skipped:
             effect += f", because their prompts leave no room. To keep them, shorten the prompts or {remedy}"
-    elif is_common:
-        skipped, effect = 0, f"they are truncated. To read them whole, {remedy}"
-    else:
-        skipped = len(long)
-        effect = f'they are skipped. To keep them, {remedy}, or truncate them with data.too_long = "cut"'
-    if not (skipped or is_common):
-        return None
-    return (
-        f"{len(long)} of {len(sample.examples)} sampled records do not fit into {max_tokens} tokens; {effect}"
+        if skipped or are_many:
+            request.warn(f"{found}; {effect}")
+    elif long:
+        effect = "truncated" if too_long == "cut" else "skipped"
+        request.warn(f"{found}; they are {effect} (data.too_long). To read them whole, {remedy}")
+    return {"max_tokens": max_tokens, "too_long": too_long}
+
+
+def _suggest_max_tokens(sample: _Sample) -> int:
+    rounded = fit_max_tokens(
+        [min(tokens, prompt + _MAX_COMPLETION_TOKENS) for tokens, prompt in sample.lengths]
     )
+    has_long_tail = sample.encoder.data.labels and not sample.mostly_fits(rounded)
+    return _LONG_TAIL_FACTOR * rounded if has_long_tail else rounded
 
 
 def _sample_records(

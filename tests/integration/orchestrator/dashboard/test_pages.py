@@ -353,6 +353,8 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(scenario: Scenario, browse
     assert message("draft-error-alike") in send("terms", good | {"labels": ["a", "a "]}, "create")
     assert message("draft-error-too_few_groups") in send("networks", good)
     assert message("draft-error-too_few_groups") in send("networks", good, requested_nodes=[AARE])
+    chosen = send("records", good, "stay", kind="choices", labels="a\nb", too_long="cut")
+    assert '<option value="cut" selected' in chosen
     assert 'name="step" value="model"' in send("records", good, "back", labels="")
     for step in ("model", "records", "training", "rounds", "networks", "terms"):
         for odd in (5, {"a": [1]}, [None], float("inf"), 10**41):

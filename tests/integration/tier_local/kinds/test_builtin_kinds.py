@@ -19,6 +19,7 @@ from tests.support import kind_data
 from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
+from tier_local.errors import InvalidInputError
 from tier_local.evaluation import intervals
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.export_check import ExportMismatchError
@@ -53,6 +54,21 @@ def test_a_pretrained_image_model_is_drafted_with_gentler_training(tmp_path: Pat
         make_images(40), base, kind="image-classification", one_row_per_person=True, model_cache=tmp_path
     )
     assert (task.spec.training.learning_rate, task.spec.training.epochs) == (1e-4, 1)
+
+
+@pytest.mark.parametrize("kind", ["text-classification", "token-classification"])
+def test_an_encoder_reads_notes_whole_up_to_its_context(kind: str, tmp_path: Path) -> None:
+    base = kind_data.save_tiny_encoder(tmp_path / "base", positions=1024)
+
+    def draft(more: int) -> Any:
+        extra = {"text": " lung" * more, "words": ["lung"] * more, "tags": ["O"] * more}
+        rows = [row | {key: row[key] + extra[key] for key in extra} for row in make_sentences(20)]
+        task = collegium.draft(rows, base, kind=kind, one_row_per_person=True, model_cache=tmp_path)
+        return task.spec.data.options["max_tokens"]
+
+    assert (draft(0), draft(600)) == (510, 768)
+    with pytest.raises(InvalidInputError, match="too_long=cut"):
+        draft(1100)
 
 
 @pytest.mark.parametrize("case", CASES)

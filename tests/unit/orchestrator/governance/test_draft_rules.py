@@ -162,6 +162,11 @@ def test_mean_uses_update_space_where_possible() -> None:
     )
 
 
+def test_a_classifier_cuts_long_texts_only_on_request() -> None:
+    assert build_task(make_draft(**CHOICES))[0].data.too_long == "skip"
+    assert build_task(make_draft(**CHOICES, too_long="cut"))[0].data.too_long == "cut"
+
+
 def test_redrafted_task_differs_only_in_its_name() -> None:
     more = {
         "label_words": {"no": "never"},

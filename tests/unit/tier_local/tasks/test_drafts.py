@@ -17,7 +17,7 @@ from contracts.task.data import ChatData, ChoicesData
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, RecordsTooLongError
 from tier_local.kinds.language.sizing import StepCost, estimate_step_cost
 from tier_local.models.auto_class import resolve_auto_class
 from tier_local.models.model_size import count_parameters, recommend_learning_rate, select_preset
@@ -26,7 +26,9 @@ from tier_local.tasks.task import Task
 SYSTEM = 'Be "brief".\nAnd right.'
 
 
-def make_draft(folder: Path, rows: list[Any], template: str | None = None, positions: int = 512) -> TaskSpec:
+def make_draft(
+    folder: Path, rows: list[Any], template: str | None = None, positions: int = 512, **options: Any
+) -> TaskSpec:
     """Return the draft for the tiny Llama, after saving and loading it."""
     random_llama.write(folder / "model")
     config = folder / "model" / "config.json"
@@ -40,7 +42,9 @@ def make_draft(folder: Path, rows: list[Any], template: str | None = None, posit
         patch("tier_local.models.model_cache.fetch_for_draft", return_value=(source, folder / "model")),
         patch("tier_local.kinds.language.suggestions.load_tokenizer", return_value=tokenizer),
     ):
-        collegium.draft(folder / "records", "model", one_row_per_person=True).save(folder / "task.toml")
+        collegium.draft(folder / "records", "model", one_row_per_person=True, options=options).save(
+            folder / "task.toml"
+        )
     assert "Smith" not in (folder / "task.toml").read_text()
     return Task.load(folder / "task.toml").spec
 
@@ -106,10 +110,35 @@ def test_long_prompts_leave_room_for_completions(tmp_path: Path) -> None:
     assert 3000 + 1024 <= data.max_tokens <= 1.25 * (3000 + 1024) + 128
 
 
-def test_texts_longer_than_the_context_are_truncated(tmp_path: Path) -> None:
+def test_texts_longer_than_the_context_are_truncated_only_on_request(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(20)]
-    data = make_draft(tmp_path, rows).data
+    with pytest.raises(RecordsTooLongError, match="too_long=cut"):
+        make_draft(tmp_path, rows)
+    data = make_draft(tmp_path, rows, too_long="cut").data
     assert (data.kind, data.too_long, data.max_tokens) == ("choices", "cut", 512)
+    assert "20 of 20" in caplog.text
+
+
+def test_a_classifier_makes_room_for_long_texts_without_showing_their_length(tmp_path: Path) -> None:
+    def draft(longest: int, **options: int) -> int:
+        rows = [{"text": "a" * (longest if n < 5 else 200), "label": "ab"[n % 2]} for n in range(20)]
+        data = make_draft(tmp_path, rows, positions=8192, **options).data
+        assert data.too_long == "skip"
+        return data.max_tokens
+
+    assert draft(600) == draft(1000) > 1100
+    with pytest.raises(RecordsTooLongError, match="max_tokens"):
+        draft(5000)
+    assert draft(5000, max_tokens=6000) == 6000
+
+
+@pytest.mark.parametrize("options", [{"too_long": "split"}, {"max_tokens": 0}, {"horizon": 2}])
+def test_an_option_that_a_classifier_lacks_is_refused(options: dict[str, Any], tmp_path: Path) -> None:
+    rows = [{"text": f"{number}?", "label": "ab"[number % 2]} for number in range(20)]
+    with pytest.raises(InvalidInputError, match=next(iter(options))):
+        make_draft(tmp_path, rows, **options)
 
 
 def test_a_draft_counts_split_and_skipped_records_apart(
