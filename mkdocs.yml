@@ -84,6 +84,7 @@ nav:
           - how-to/privacy.md
           - how-to/feasibility.md
           - how-to/simulate.md
+          - how-to/survival.md
           - how-to/continue.md
           - how-to/serve.md
           - how-to/workflows.md

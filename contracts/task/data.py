@@ -2,6 +2,7 @@
 
 import json
 from abc import abstractmethod
+from operator import not_
 from typing import Annotated, ClassVar, Literal, Self, get_args
 
 import rfc8785
@@ -214,6 +215,7 @@ class ModuleData(_Data):
         kind: The name of a built-in kind, or of the plugin's.
         inputs: The columns from which the model predicts.
         target: The column that it predicts.
+        event: In a survival task, the column that tells events from censoring.
         labels: In a classification task, the target's values. A record's stratum is then its label.
         options: The kind's own settings, which the sites validate.
     """
@@ -221,36 +223,45 @@ class ModuleData(_Data):
     kind: KindName
     inputs: Annotated[tuple[ShortName, ...], Field(max_length=2000)] = ()
     target: ShortName
+    event: ShortName | None = Field(None, exclude_if=not_)
     labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
     options: dict[ShortName, JsonValue] = Field(default_factory=dict)
     template: ClassVar[None] = None
     max_tokens: ClassVar[None] = None
     trainer_roles: ClassVar[None] = None
     # The same shapes can stand for other columns, scales or labels.
-    layout_keys = ("kind", "inputs", "target", "labels", "options")
+    layout_keys = ("kind", "inputs", "target", "event", "labels", "options")
+
+    @property
+    def outcomes(self) -> tuple[str, ...]:
+        """The columns that a record lacks when it is predicted: any event, then the target."""
+        return (self.event, self.target) if self.event else (self.target,)
 
     @property
     def columns(self) -> tuple[str, ...]:
-        """All columns that the task reads: the inputs, then the target."""
-        return (*self.inputs, self.target)
+        """All columns that the task reads: the inputs, then the outcomes."""
+        return (*self.inputs, *self.outcomes)
 
     def describe(self) -> list[tuple[str, str]]:
         """List the columns, the labels and the options."""
         labels = f", one of {quote_all(self.labels)}" if self.labels else ""
+        event = f", the time until {quote(self.event)}" if self.event else ""
         # The shortest first, so that a long list of features hides no other option.
         options = sorted((f"{name} = {json.dumps(value)}" for name, value in self.options.items()), key=len)
         return [
             ("Kind", self.kind),
             # Never shortened: these are what the hospital consents to.
             ("Reads", ", ".join(map(quote, self.columns))),
-            ("Learns", f"to predict {quote(self.target)}{labels}"),
+            ("Learns", f"to predict {quote(self.target)}{labels}{event}"),
             ("Options", quote(", ".join(options))),
         ]
 
     @model_validator(mode="after")
     def _check_fields(self) -> Self:
         if len({*self.columns, "patient"}) <= len(self.columns):
-            raise ValueError('inputs and target must be different columns, and none may be named "patient"')
+            raise ValueError('inputs and outcomes must be different columns, and none may be named "patient"')
+        if self.tags.has_censoring != (self.event is not None):
+            raise ValueError(f"{self.kind} {'takes no' if self.event else 'needs an'} event column")
         if self.labels and len(set(self.labels)) != len(self.labels):
             raise ValueError("labels must be unique")
         # Raises `ValueError` for numbers that have no canonical form, and so no digest.

@@ -219,11 +219,12 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
 
 
 def _recommend_for_private_scratch(given: Settings) -> Settings:
-    """Keep a new classifier calibrated, and limit the harm of a proposal that noisy votes let through."""
+    """Keep a new risk model calibrated, and limit the harm of a proposal that noisy votes let through."""
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
+    predicts_risks = get_setting(given, "data.labels") or _get_tags(given).has_censoring
     return {
-        "privacy": {"calibrated": True if get_setting(given, "data.labels") else None},
+        "privacy": {"calibrated": True if predicts_risks else None},
         "aggregation": median if is_median else {},
     }
 

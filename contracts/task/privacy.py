@@ -41,6 +41,7 @@ class DifferentialPrivacy(SpecModel):
         calibrated: Keep the probabilities of a classifier without a base model right (ADR 0108). It starts at
             the task's mix of labels, and a patient's gradient gets the clip norm times the error of their
             prediction. Plain clipping shortens the gradients of rare labels most. This does not affect ε.
+            A survival model's error is its martingale residual.
     """
 
     unit: PrivacyUnit

@@ -118,8 +118,9 @@ class TaskSpec(SpecModel):
                 "set privacy.label_noise_multiplier if, and only if, the task has labels "
                 'and data.stratum_weights is not "examples"'
             )
-        if self.privacy.calibrated and not (self.data.labels and self.is_from_scratch):
-            raise ValueError("privacy.calibrated is only for a task with labels and without a base model")
+        predicts_risks = self.data.labels or self.data.tags.has_censoring
+        if self.privacy.calibrated and not (predicts_risks and self.is_from_scratch):
+            raise ValueError("privacy.calibrated is only for labels or survival, without a base model")
         return self
 
     @model_validator(mode="after")

@@ -15,6 +15,7 @@ class Tags:
         record_format: The form in which a site stores its records.
         generates_text: The model has a vocabulary and answers prompts, so one can chat with it.
         learns_free_text: It is trained to write text from the records, and so may repeat it.
+        has_censoring: The target is a duration, and `data.event` says whether the event ended it.
         stores_deltas: With the method `full`, an adapter holds differences from the base model.
         freezes_base_model: The method `full` trains only a new head.
         peft_task_type: The `task_type` with which PEFT loads an adapter.
@@ -24,6 +25,7 @@ class Tags:
     record_format: RecordFormat = "columns"
     generates_text: bool = False
     learns_free_text: bool = False
+    has_censoring: bool = False
     stores_deltas: bool = False
     freezes_base_model: bool = False
     peft_task_type: str | None = None
@@ -47,6 +49,7 @@ BUILTIN_TAGS: Mapping[str, Tags] = {
     "image-classification": Tags(),
     "tabular-classification": _SMALL_MLP,
     "tabular-regression": _SMALL_MLP,
+    "tabular-survival": replace(_SMALL_MLP, has_censoring=True),
     "text-classification": Tags(peft_task_type="SEQ_CLS"),
     "token-classification": Tags(peft_task_type="TOKEN_CLS"),
 }

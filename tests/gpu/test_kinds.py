@@ -81,6 +81,7 @@ CASES = {
     "table": TABLE,
     "table-private": TABLE.with_privacy(),
     "regression": Case("tabular-regression", kind_data.make_stays(ROWS)),
+    "survival-private": Case("tabular-survival", kind_data.make_follow_up(2 * ROWS)).with_privacy(),
     "forecasting": Case("forecasting", kind_data.make_series(ROWS)),
     "images": make_image_case(None),
     "images-private": make_image_case(None).with_privacy(),

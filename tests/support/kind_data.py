@@ -36,6 +36,17 @@ def make_stays(count: int, seed: int = 0) -> Rows:
     return [row | {"label": row["age"] / 5 + 4 * (row["ward"] == "icu")} for row in make_table(count, seed)]
 
 
+def make_follow_up(count: int, seed: int = 0) -> Rows:
+    """Return censored durations in days, with a constant hazard of exp(`score`) / 1,000."""
+    generator, rows = random.Random(seed), []
+    for number in range(count):
+        score, lost = round(generator.gauss(0, 1), 2), generator.uniform(0, 1500)
+        time = generator.expovariate(math.exp(score) / 1000)
+        outcome = {"duration": round(min(time, lost)), "event": int(time < lost)}
+        rows.append({"patient_id": f"P{seed}-{number}", "score": score, "sex": "FM"[number % 2], **outcome})
+    return rows
+
+
 def make_series(count: int, seed: int = 0) -> Rows:
     generator = random.Random(seed)
     return [

@@ -46,7 +46,7 @@ class FieldLayout(Layout):
         header, found = Header(file), {}
         wanted = data.columns if with_target else data.inputs
         if not with_target:
-            named.pop(data.target, None)
+            named = {role: name for role, name in named.items() if role not in data.outcomes}
         for role, name in {**{column: column for column in wanted}, **named}.items():
             if (column := header.find([name])) is None:
                 raise InvalidInputError(

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from statistics import fmean
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -63,6 +64,30 @@ def compute_regression_metrics(predictions: Tensor, targets: Tensor) -> dict[str
         "mae": float(errors_N.mean()),
         "mard": float((errors_N / targets_N.abs()).mean()) if targets_N.all() else math.nan,
     }
+
+
+def compute_concordance_index(risks_N: Tensor, durations_N: Tensor, is_event_N: Tensor) -> float:
+    """Return the share of comparable pairs in which the earlier event has the higher risk (Harrell 1982).
+
+    An event is comparable with all longer follow-up, and with censoring at the same time. Equal risks count
+    half. It takes O(N log² N) time, because a bootstrap repeats it a thousand times.
+    """
+    if risks_N.isnan().any():
+        return math.nan
+    ranks_N, times_N = (np.unique(each.numpy(), return_inverse=True)[1] for each in (risks_N, durations_N))
+    events_N, size, concordant, pairs = is_event_N.numpy(), len(ranks_N), 0.0, 0
+    # As in a merge sort, two patients are compared when their blocks are about to merge.
+    blocks_N = 2 * times_N + ~events_N
+    while blocks_N.any():
+        keys_N, is_earlier_N = np.sort(size * blocks_N + ranks_N), events_N & (blocks_N % 2 == 0)
+        starts, ranks = size * (blocks_N[is_earlier_N] + 1), ranks_N[is_earlier_N]
+        first, lower, tied, end = (
+            keys_N.searchsorted(starts + at).sum() for at in (0, ranks, ranks + 1, size)
+        )
+        concordant += (lower + tied) / 2 - first
+        pairs += end - first
+        blocks_N //= 2
+    return float(concordant / pairs) if pairs else math.nan
 
 
 def compute_entity_metrics(predicted_NT: Tensor, targets_NT: Tensor, tags: Sequence[str]) -> dict[str, float]:

@@ -196,7 +196,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
 
     def fill_target(self, fields: Fields) -> Fields:
         """Give a new record any target that `parse` accepts, so that `collegium predict` can read it."""
-        return {**fields, self.data.target: self.data.labels[0] if self.data.labels else 0}
+        return {**fields, **dict.fromkeys(self.data.outcomes, self.data.labels[0] if self.data.labels else 0)}
 
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
         """Return the columns of `collegium predict` for one example's outputs, which may be padded."""
@@ -353,6 +353,8 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
         data = self.data
         facts = {"kind": data.kind, "inputs": ", ".join(data.inputs) or data.target, "target": data.target}
+        if data.event:
+            facts["event"] = data.event
         if data.labels:
             facts["labels, in the order of the outputs"] = ", ".join(data.labels)
         write_model_card(spec, options, facts, library, usage, folder, are_offsets_merged=bias is not None)
@@ -653,7 +655,8 @@ def parse_options(options_type: type[OptionsT], options: Fields) -> OptionsT:
 
 def _start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
     """Set the logits' bias to the public mix, so that noisy steps need not learn it; return the bias."""
-    shape = (len(kind.data.labels or ()),)
+    # A survival model has one output, the log hazard ratio.
+    shape = (len(kind.data.labels) if kind.data.labels else 1,)
     # A wrong guess costs accuracy but no privacy, because the gradient's norm is limited in any case.
     guesses = (each for name, each in reversed(list(model.named_parameters())) if name.endswith("bias"))
     if (bias := kind.get_output_bias(model)) is None:

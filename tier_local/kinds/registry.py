@@ -20,6 +20,7 @@ BUILTIN_KINDS: Mapping[str, str] = {
     "image-classification": "images:ImageClassification",
     "tabular-classification": "tabular:TabularClassification",
     "tabular-regression": "tabular:TabularRegression",
+    "tabular-survival": "survival:TabularSurvival",
     "text-classification": "encoders:TextClassification",
     "token-classification": "encoders:TokenClassification",
 }

@@ -17,6 +17,7 @@ from pydantic import ValidationError
 from contracts.sanitize import describe_validation_error
 from contracts.task.data import ModuleData
 from contracts.task.defaults import get_setting
+from contracts.task.tags import get_tags
 from tier_local.data.cells import match_label, merge_spellings, parse_category, parse_cell
 from tier_local.data.disclosure import MIN_PATIENTS, Tally, require_enough_patients, sum_records
 from tier_local.data.identifier_columns import (
@@ -62,7 +63,11 @@ class Sample:
     ) -> None:
         named, header = request.columns, Header(request.files[0])
         self.columns = {role: name for role, name in named.items() if role not in ("inputs", *TARGET_ROLES)}
-        self.section = {**request.settings["data"], **_select_columns(header, named, inputs, targets)}
+        self.section = dict(request.settings["data"])
+        if get_tags(self.section["kind"]).has_censoring:
+            self.section["event"] = _find_event(header, self.columns.pop("event", "event"))
+            named = {**named, "event": self.section["event"]}
+        self.section |= _select_columns(header, named, inputs, targets)
         self.rejected, self._labels = Counter[str](), Tally[str]()
         described = get_setting(self.section, "options.features")
         self._described = set(described if isinstance(described, Mapping) else ())
@@ -88,7 +93,7 @@ class Sample:
         Raises:
             InvalidInputError: The options quote a rare value, or describe such an identifier.
         """
-        columns = [*self.section["inputs"], self.section["target"]]
+        columns = parse_data(self.section).columns
         options = dict(
             derive(
                 [
@@ -109,7 +114,7 @@ class Sample:
 
     def refuse_rare_values(self, options: Mapping[str, Any], chosen: object = ()) -> None:
         """Raise `InvalidInputError` if options quote a rare cell that the user has not `chosen`."""
-        columns = [*self.section["inputs"], self.section["target"]]
+        columns = parse_data(self.section).columns
         if copied := set(_iter_texts(options)).difference([""], _iter_texts([columns, chosen])):
             pairs = (
                 (text, at) for at, row in enumerate(self.rows) for text in _iter_cells(list(row.values()))
@@ -203,6 +208,14 @@ def _select_columns(
     if inputs is None:
         chosen = [column for name in chosen for column in _expand_vector(header, name)]
     return {"inputs": chosen, "target": target}
+
+
+def _find_event(header: Header, name: str) -> str:
+    if (column := header.find([name])) is None:
+        raise InvalidInputError(
+            f"there is no column {name} that tells events from censoring; name it with --column event=NAME"
+        )
+    return column
 
 
 def _explain_names(header: Header, inputs: Sequence[str], chosen: set[str]) -> dict[str, str]:

@@ -12,7 +12,7 @@ from typing import Annotated, Any, TypeVar
 
 import numpy as np
 import torch
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 from pydantic import Field
 from torch import Tensor, nn
 
@@ -101,7 +101,9 @@ class TabularModel(nn.Module):
         )
 
 
-class _Tabular(ModuleKind[_OptionsT]):
+class Tabular(ModuleKind[_OptionsT]):
+    """The base of the kinds whose inputs are a table's numbers and categories."""
+
     defaults = DraftDefaults(epochs=10.0, private_learning_rate=0.05, private_options={"hidden_sizes": []})
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
@@ -119,7 +121,7 @@ class _Tabular(ModuleKind[_OptionsT]):
             "features": {name: _fit_feature(name, [row[name] for row in rows]).model_dump() for name in names}
         }
 
-    def synthesize(self, label: int) -> tuple[list[float], float]:
+    def synthesize(self, label: int) -> tuple[list[float], ArrayLike]:
         """Return a row of zeros."""
         return [0.0] * len(self._features), label if self.data.labels else 0.0
 
@@ -151,14 +153,17 @@ class _Tabular(ModuleKind[_OptionsT]):
             codes = [] if isinstance(each, Scale) else enumerate([*each.categories, "any other"])
             meaning = ", ".join(f"{code} for {category}" for code, category in codes) or "the raw number"
             lines.append(escape_markdown(f"* {name}: {meaning}"))
-        lines += ["", f"`outputs` holds the {'logits' if self.data.labels else 'predictions'}."]
+        lines += ["", self._describe_outputs()]
         return save_onnx(model, [len(self._features)], "\n".join(lines), folder)
+
+    def _describe_outputs(self) -> str:
+        return f"`outputs` holds the {'logits' if self.data.labels else 'predictions'}."
 
     def _parse_inputs(self, fields: Fields) -> list[float]:
         return [_parse_feature(name, each, fields[name]) for name, each in self._features.items()]
 
 
-class TabularClassification(_Tabular[TabularOptions], Classifier[TabularOptions]):
+class TabularClassification(Tabular[TabularOptions], Classifier[TabularOptions]):
     """Predicts a row's label. With `hidden_sizes = []`, this is logistic regression."""
 
     options_type = TabularOptions
@@ -172,7 +177,7 @@ class TabularClassification(_Tabular[TabularOptions], Classifier[TabularOptions]
         return TabularModel(list(self._features.values()), self.options.hidden_sizes, len(self.labels))
 
 
-class TabularRegression(_Tabular[RegressionOptions]):
+class TabularRegression(Tabular[RegressionOptions]):
     """Predicts a number. With `hidden_sizes = []`, this is linear regression."""
 
     options_type = RegressionOptions

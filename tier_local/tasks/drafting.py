@@ -115,7 +115,7 @@ def draft(
         model_cache: The folder of base models and plugins.
         warn: Receives guesses, doubts and the copied values. Default: they are logged.
         columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
-            `target`, `inputs`, `patient` and others. The task remembers them.
+            `target`, `event`, `inputs`, `patient` and others. The task remembers them.
         site_column: Names each row's hospital, and is no input of the model. Empty if there is none.
         **roles: The other `columns` as keywords.
 
@@ -256,7 +256,8 @@ def _get_layout(start: SavedAdapter) -> dict[str, Any]:
 def _name_earlier_columns(layout: Settings, named: Mapping[str, object]) -> dict[str, str]:
     """Return the columns that an earlier model reads, for the roles that the user has not named."""
     inputs = {"inputs": ",".join(layout["inputs"])} if layout["inputs"] else {}
-    return inputs | ({} if named.keys() & TARGET_ROLES else {"target": layout["target"]})
+    event = {"event": layout["event"]} if "event" in layout else {}
+    return inputs | event | ({} if named.keys() & TARGET_ROLES else {"target": layout["target"]})
 
 
 def _continue_from(

@@ -1,4 +1,4 @@
-"""Runs the tutorials and the notebook of `examples/risk-model`."""
+"""Runs the tutorials and the notebook of `examples/risk-model`, and the guide of `examples/survival`."""
 
 import os
 import re
@@ -21,14 +21,29 @@ from tests.support.kind_tasks import run
 from tests.support.paths import REPOSITORY
 
 
+def run_page(page: str, example: str, folder: Path) -> None:
+    shutil.copy(REPOSITORY / "examples" / example / "make_data.py", folder)
+    blocks = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    subprocess.run(["sh", "-ec", "".join(blocks)], cwd=folder, env=os.environ | {"PATH": path}, check=True)
+
+
+@pytest.mark.slow
+def test_a_private_survival_model_exports_the_true_curves(tmp_path: Path) -> None:
+    run_page("how-to/survival.md", "survival", tmp_path)
+    trained = Run.load(tmp_path / "run")
+    assert trained.spec.privacy is not None
+    inputs = np.array([[80, 2], [50, 0]], dtype=np.float32)
+    (outputs,) = onnxruntime.InferenceSession(tmp_path / "model/model.onnx").run(None, {"inputs": inputs})
+    curves, days = np.exp(-np.exp(outputs).cumsum(axis=1)), [30, 90, 365]
+    assert curves == pytest.approx(np.exp(-np.outer(np.exp([1.55, -1.55]), days) / 1500), abs=0.15)
+    (predicted,) = trained.predict([{"age": 80, "stage": "III"}])
+    assert [predicted[f"survival_{day}"] for day in days] == pytest.approx(curves[0], abs=1e-5)
+
+
 @pytest.mark.slow
 def test_the_exported_model_has_learnt_the_risk(tmp_path: Path) -> None:
-    shutil.copy(REPOSITORY / "examples/risk-model/make_data.py", tmp_path)
-    blocks = re.findall(
-        r"```sh\n(.*?)```", (REPOSITORY / "docs/tutorials/risk-model.md").read_text(), re.DOTALL
-    )
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    subprocess.run(["sh", "-ec", "".join(blocks)], cwd=tmp_path, env=os.environ | {"PATH": path}, check=True)
+    run_page("tutorials/risk-model.md", "risk-model", tmp_path)
     inputs = np.array([[90, 2, 0], [40, np.nan, 2]], dtype=np.float32)
     (logits,) = onnxruntime.InferenceSession(tmp_path / "model/model.onnx").run(None, {"inputs": inputs})
     assert logits.argmax(axis=1).tolist() == [1, 0]

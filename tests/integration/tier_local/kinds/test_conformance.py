@@ -35,6 +35,7 @@ SAMPLES: dict[str, tuple[kind_data.Rows, Callable[[Path], object] | None]] = {
     "image-classification": (kind_data.make_images(60), None),
     "tabular-classification": (kind_data.make_table(60), None),
     "tabular-regression": (kind_data.make_stays(60), None),
+    "tabular-survival": (kind_data.make_follow_up(100), None),
     "text-classification": (SENTENCES, save_tiny_encoder),
     "token-classification": (SENTENCES, save_tiny_encoder),
 }

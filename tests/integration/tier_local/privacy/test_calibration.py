@@ -24,7 +24,7 @@ from tier_local.tasks.check import load_records
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
-TABLE = "tabular-classification"
+TABLE, SURVIVAL = "tabular-classification", "tabular-survival"
 
 
 def make_rows(count: int, seed: int) -> Rows:
@@ -36,6 +36,9 @@ def make_rows(count: int, seed: int) -> Rows:
         {"patient_id": f"P{at}", "score": score, "a": a, "b": b, "label": "yes" if died[at] else "no"}
         for at, (score, a, b) in enumerate(values.tolist())
     ]
+
+
+TABLES = {TABLE: make_rows(300, 1), SURVIVAL: kind_data.make_follow_up(300)}
 
 
 @pytest.fixture(scope="module")
@@ -77,9 +80,9 @@ def test_the_gradients_of_a_rare_and_a_common_label_cancel_at_the_right_risk(
 
 
 @pytest.mark.parametrize("scale", [1e-25, 0.1, 10, 1e10, 1e30])
-@pytest.mark.parametrize("kind", [TABLE, "image-classification"])
+@pytest.mark.parametrize("kind", [TABLE, SURVIVAL, "image-classification"])
 def test_no_parent_lets_a_patient_exceed_the_clip_norm(kind: str, scale: float) -> None:
-    rows = make_rows(300, 1) if kind == TABLE else kind_data.make_images(60)
+    rows = TABLES.get(kind) or kind_data.make_images(60)
     rows = [row | {"patient_id": at} for at, row in enumerate(rows)]
     learner, examples = load(collegium.draft(rows, kind=kind), rows)
     assert learner.model.calibrated_bias is not None
@@ -92,11 +95,12 @@ def test_no_parent_lets_a_patient_exceed_the_clip_norm(kind: str, scale: float) 
 
 
 @pytest.mark.parametrize("hidden_sizes", [[], [8]])
+@pytest.mark.parametrize("kind", TABLES)
 def test_shared_passes_have_one_size_and_give_each_patients_own_gradient(
-    task: collegium.Task, hidden_sizes: list[int]
+    kind: str, hidden_sizes: list[int]
 ) -> None:
-    task = task.update(data={"options": {"hidden_sizes": hidden_sizes}})
-    learner, examples = load(task, make_rows(51, 1))
+    task = collegium.draft(TABLES[kind], kind=kind, options={"hidden_sizes": hidden_sizes})
+    learner, examples = load(task, TABLES[kind][:51])
     model, patients, sizes = learner.model, [[each] for each in examples], set()
     learner.with_adapter(learner.train(model.adapter.extract(), examples, "", 1, ignore, patients=[]).tensors)
     with model.adapter.module.register_forward_pre_hook(lambda _, args: sizes.add(len(args[0]))):
