@@ -7,8 +7,8 @@ Shapes: B rows, N patients in a sample, F input values, K intervals.
 """
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -23,7 +23,12 @@ from torch import Tensor, nn
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
 from tier_local.data.cells import parse_category, parse_number
-from tier_local.data.disclosure import MIN_PATIENTS, find_contribution_limit, find_shared_maximum
+from tier_local.data.disclosure import (
+    MIN_PATIENTS,
+    find_contribution_limit,
+    find_shared_maximum,
+    require_enough_patients,
+)
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
@@ -98,9 +103,9 @@ class TabularSurvival(Tabular[SurvivalOptions]):
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
         """Also choose the intervals and their initial hazards, unless the options have them."""
         features = super().calibrate(data, rows, model_folder)
+        durations_N, events_N = _parse_outcomes(data, rows).T
         if "initial_hazards" in data.options:
             return features
-        durations_N, events_N = _parse_outcomes(data, rows).T
         event_times = durations_N[events_N == 1]
         if "times" in data.options:
             times = list(parse_options(_Intervals, {"times": data.options["times"]}).times)
@@ -183,14 +188,17 @@ def _parse_outcome(data: ModuleData, fields: Fields) -> tuple[float, float]:
 
 def _parse_outcomes(data: ModuleData, rows: Sequence[Fields]) -> NDArray[np.float64]:
     """Return a sample's usable durations and events, `(N, 2)`."""
-    event, outcomes = data.outcomes[0], []
+    event, outcomes, rejected = data.outcomes[0], [], Counter[str]()
     for row in rows:
         # Skipping would invert R's coding, where 1 is censored and 2 is dead, or drop a competing event.
         if parse_category(event, row[event]).casefold() not in ("", *_EVENT_VALUES):
             raise InvalidInputError(f"recode the column {event!r}: 1 for the event, and 0 for censoring")
-        with suppress(InvalidRecordError):
+        try:
             outcomes.append(_parse_outcome(data, row))
-    return np.reshape(outcomes, (-1, 2))
+        except InvalidRecordError as error:
+            rejected[str(error)] += 1
+    require_enough_patients(len(outcomes), rejected)
+    return np.array(outcomes)
 
 
 def _choose_times(event_times: NDArray[np.float64]) -> list[float]:
@@ -205,7 +213,7 @@ def _choose_times(event_times: NDArray[np.float64]) -> list[float]:
                 counted = count
     if not times:
         raise InvalidInputError(
-            f"{len(event_times)} sampled patient(s) have an event time, too few to choose intervals; "
+            f"the {len(event_times)} sampled event time(s) are too few or too similar to choose intervals; "
             "give them with --option times=JSON and --option initial_hazards=JSON"
         )
     return times

@@ -1,6 +1,7 @@
 """The survival kind agrees with lifelines, and its drafts keep to the rule of ten patients."""
 
 import math
+from datetime import timedelta
 from typing import Any
 
 import numpy as np
@@ -100,6 +101,8 @@ def test_a_draft_shows_nothing_of_the_longest_follow_up() -> None:
     ("rows", "options", "remedy"),
     [
         ([row | {"event": row["event"] + 1} for row in ROWS], {}, "recode"),
+        ([ROWS[0] | {"event": 2}, *ROWS[1:]], {"times": [100], "initial_hazards": [0.001]}, "recode"),
+        ([row | {"duration": timedelta(row["duration"])} for row in ROWS], {}, "duration: not a number"),
         ([row | {"event": int(at < 9)} for at, row in enumerate(ROWS)], {}, "initial_hazards"),
         ([{name: row[name] for name in row if name != "event"} for row in ROWS], {}, "event=NAME"),
         (ROWS, {"times": [100, 101]}, "initial_hazards"),
