@@ -37,8 +37,9 @@ class FieldLayout(Layout):
         Raises:
             InvalidInputError: A column is missing, or the task reads the patient's identifier.
         """
-        aliases = set(TARGET_ROLES).difference(data.columns)
-        named = {data.target if role in aliases else role: name for role, name in named.items()}
+        aliases = dict.fromkeys(TARGET_ROLES, data.target) | ({"event": data.event} if data.event else {})
+        aliases = {role: column for role, column in aliases.items() if role not in data.columns}
+        named = {aliases.get(role, role): name for role, name in named.items()}
         if unknown := named.keys() - {*data.columns, "patient", "time"}:
             raise InvalidInputError(
                 f"--column {min(unknown)}: expected patient, site, time or a column of the task"

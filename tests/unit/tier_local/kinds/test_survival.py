@@ -91,6 +91,15 @@ def test_a_record_without_a_clear_outcome_is_rejected() -> None:
     assert len(check_data(draft().load_kind(), rows, {}).records) == len(ROWS) - 4
 
 
+@pytest.mark.parametrize(("target", "event"), [("target", "event"), ("time", "died")])
+def test_a_site_maps_its_outcomes_by_role_or_by_the_tasks_names(target: str, event: str) -> None:
+    sample = pd.DataFrame(ROWS).rename(columns={"duration": "time", "event": "died"})
+    kind = collegium.draft(sample, kind="tabular-survival", event="died", private=False, warn=len).load_kind()
+    own = sample.rename(columns={"time": "tage", "died": "tod"})
+    mapped = check_data(kind, own, {target: "tage", event: "tod"})
+    assert mapped.records == check_data(kind, sample, {}).records
+
+
 def test_a_draft_shows_nothing_of_the_longest_follow_up() -> None:
     one, other = (draft([ROWS[0] | {"duration": days, "event": 1}, *ROWS[1:]]) for days in (5000, 90_000))
     assert one.copied_values == other.copied_values
