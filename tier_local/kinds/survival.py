@@ -21,6 +21,7 @@ from pydantic import AfterValidator, Field, model_validator
 from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
+from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from tier_local.data.cells import parse_category, parse_number
 from tier_local.data.disclosure import (
@@ -30,11 +31,12 @@ from tier_local.data.disclosure import (
     require_enough_patients,
 )
 from tier_local.data.records import InvalidRecordError
+from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
 from tier_local.kinds.layers import HiddenSizes
 from tier_local.kinds.metrics import compute_concordance_index
-from tier_local.kinds.module import ArrayExample, Fields, parse_options
+from tier_local.kinds.module import ArrayExample, Fields, ModuleModel, parse_options
 from tier_local.kinds.tabular import Categories, Tabular, TabularModel, TabularOptions
 
 _DRAFTED_INTERVALS = 6
@@ -125,6 +127,14 @@ class TabularSurvival(Tabular[SurvivalOptions]):
     def build_model(self) -> nn.Module:
         """Return a model that starts with the same curve for everyone."""
         return SurvivalModel(list(self._features.values()), self.options)
+
+    def load_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> ModuleModel:
+        """Also tell DP-SGD which weights are the baseline."""
+        model = super().load_model(spec, device, attn_implementation)
+        model.baseline_hazards = model.adapter.module.get_parameter("baseline.weight")
+        return model
 
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
         """Return the negative log-likelihood, with an event's density per length of its interval."""

@@ -109,11 +109,15 @@ def _compute_factors(
         return (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
     # The bias's gradient is the error, probabilities - label, whose norm is at most √2. The whole norm is
     # proportional to it, so the factor does not depend on the label, and rare labels keep their weight.
-    pairs = zip(model.adapter.list_trainable(), gradients, strict=True)
+    pairs = list(zip(model.adapter.list_trainable(), gradients, strict=True))
     errors_BS = next(gradient for parameter, gradient in pairs if parameter is model.calibrated_bias)
-    errors_B: Tensor = (torch.linalg.vector_norm(errors_BS, dim=1) / math.sqrt(2)).clamp(max=1)
+    errors_B: Tensor = torch.linalg.vector_norm(errors_BS, dim=1) / math.sqrt(2)
+    if model.baseline_hazards is not None:
+        # Only the rest is proportional. With the whole norm, early events would outweigh late ones.
+        rest = [each.flatten(1) for parameter, each in pairs if parameter is not model.baseline_hazards]
+        errors_B = errors_B / torch.linalg.vector_norm(torch.cat(rest, dim=1), dim=1) * norms_B
     # The limit matters only if the norm underflows.
-    return clip_norm * (errors_B / norms_B).clamp(max=1).nan_to_num(0)
+    return clip_norm * (errors_B.clamp(max=1) / norms_B).clamp(max=1).nan_to_num(0)
 
 
 def _group_patients(

@@ -79,6 +79,16 @@ def test_the_gradients_of_a_rare_and_a_common_label_cancel_at_the_right_risk(
     assert (total.norm() < 0.001) == is_calibrated
 
 
+def test_the_gradients_of_early_and_late_events_cancel_at_the_right_hazards() -> None:
+    options = {"times": [30, 60, 90], "initial_hazards": [0.01] * 3}
+    task = collegium.draft(rows := TABLES[SURVIVAL], kind=SURVIVAL, options=options)
+    quantiles = -100 * np.log((np.arange(len(rows)) + 0.5) / len(rows))
+    same = {"score": 0, "sex": "F", "event": 1}
+    rows = [row | same | {"duration": days} for row, days in zip(rows, quantiles.tolist(), strict=True)]
+    learner, examples = load(task, rows)
+    assert sum_gradients(learner, [[each] for each in examples], clip_norm=1).norm() < 0.002 * len(rows)
+
+
 @pytest.mark.parametrize("scale", [1e-25, 0.1, 10, 1e10, 1e30])
 @pytest.mark.parametrize("kind", [TABLE, SURVIVAL, "image-classification"])
 def test_no_parent_lets_a_patient_exceed_the_clip_norm(kind: str, scale: float) -> None:
