@@ -35,7 +35,7 @@ def run() -> Iterator[Row]:
     training, test = table[~is_test], table[is_test]
     columns = pd.get_dummies(table.drop(columns=["patient_id", "site", "network"]), dtype=float)
     cox = CoxPHFitter(penalizer=_COX_PENALTY).fit(columns[~is_test], "duration", "event")
-    pooled = cox.score(columns[is_test], "concordance_index")
+    pooled = float(cox.score(columns[is_test], "concordance_index"))
 
     def compare(*, private: bool) -> tuple[float, str]:
         values, relaxed = zip(*(_play(training, test, seed, private=private) for seed in SEEDS), strict=True)
