@@ -14,6 +14,7 @@ from tier_local.data.records import InvalidRecordError, is_plain_patient_id, nor
 
 _MISSING = ("", "na", "n/a", "?", ".")
 _NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
+_EVENTS = {"1": 1.0, "true": 1.0, "yes": 1.0, "0": 0.0, "false": 0.0, "no": 0.0, "": math.nan}
 _RARE_SPELLING = 0.1
 """A label's spelling is merged into the most common one if it is less frequent than this ratio."""
 _MAX_MAGNITUDE = 1e18
@@ -77,6 +78,13 @@ def parse_number(field: str, value: Any) -> float:
     if abs(number) > _MAX_MAGNITUDE:
         raise InvalidRecordError(field, "too large a number")
     return number
+
+
+def parse_event(field: str, value: Any) -> float:
+    """Return 1 for an event, 0 for censoring, and NaN for an empty cell. Raises `InvalidRecordError`."""
+    if (text := parse_category(field, value).casefold()) not in _EVENTS:
+        raise InvalidRecordError(field, "neither 1 for the event nor 0 for censoring")
+    return _EVENTS[text]
 
 
 def parse_list(field: str, value: Any) -> list[Any]:

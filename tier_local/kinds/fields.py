@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any, Self
 
 from contracts.task.data import ModuleData
-from tier_local.data.cells import has_value, match_label, parse_category, parse_patient
+from tier_local.data.cells import has_value, match_label, parse_category, parse_event, parse_patient
 from tier_local.data.layout import Header, Layout, describe_columns, get_nested
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import BinaryText, Row, RowFile
@@ -73,7 +73,11 @@ class FieldLayout(Layout):
         return f"{len(self.data.inputs)} input column(s) {columns}"
 
     def read(self, file: RowFile) -> Iterator[Row]:
-        """Return the records, as JSON values under the task's column names and `patient`."""
+        """Return the records, as JSON values under the task's column names and `patient`.
+
+        Raises:
+            InvalidInputError: An event has an unknown code, or a series lacks its patient or interval.
+        """
         rows = map(self._select, file.rows())
         if "time" not in self.columns.keys() - set(self.data.columns):
             return rows
@@ -98,6 +102,12 @@ class FieldLayout(Layout):
                 fields["patient"] = parse_patient(get_nested(source, self.columns["patient"][0]))
         except InvalidRecordError as error:
             return Row(row.number, error)
+        if (event := self.data.event) and event in fields:
+            try:
+                parse_event(self.columns[event][0], fields[event])
+            except InvalidRecordError as error:
+                # In R, 1 is censored and 2 is dead. Rejecting only the 2s would turn survivors into events.
+                raise InvalidInputError(f"{error}; recode the whole column") from None
         return Row(row.number, fields)
 
 

@@ -23,7 +23,7 @@ from torch import Tensor, nn
 from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
-from tier_local.data.cells import parse_category, parse_number
+from tier_local.data.cells import parse_event, parse_number
 from tier_local.data.disclosure import (
     MIN_PATIENTS,
     find_contribution_limit,
@@ -40,7 +40,6 @@ from tier_local.kinds.module import ArrayExample, Fields, ModuleModel, parse_opt
 from tier_local.kinds.tabular import Categories, Tabular, TabularModel, TabularOptions
 
 _DRAFTED_INTERVALS = 6
-_EVENT_VALUES = dict.fromkeys(("1", "true", "yes"), 1.0) | dict.fromkeys(("0", "false", "no"), 0.0)
 
 
 def _require_ascending(times: tuple[float, ...]) -> tuple[float, ...]:
@@ -191,18 +190,15 @@ def _parse_outcome(data: ModuleData, fields: Fields) -> tuple[float, float]:
     event, target = data.outcomes
     if math.isnan(duration := parse_number(target, fields[target])) or duration < 0:
         raise InvalidRecordError(target, "empty or negative")
-    if (text := parse_category(event, fields[event]).casefold()) not in _EVENT_VALUES:
-        raise InvalidRecordError(event, "neither 1 for the event nor 0 for censoring")
-    return duration, _EVENT_VALUES[text]
+    if math.isnan(has_event := parse_event(event, fields[event])):
+        raise InvalidRecordError(event, "empty")
+    return duration, has_event
 
 
 def _parse_outcomes(data: ModuleData, rows: Sequence[Fields]) -> NDArray[np.float64]:
     """Return a sample's usable durations and events, `(N, 2)`."""
-    event, outcomes, rejected = data.outcomes[0], [], Counter[str]()
+    outcomes, rejected = [], Counter[str]()
     for row in rows:
-        # Skipping would invert R's coding, where 1 is censored and 2 is dead, or drop a competing event.
-        if parse_category(event, row[event]).casefold() not in ("", *_EVENT_VALUES):
-            raise InvalidInputError(f"recode the column {event!r}: 1 for the event, and 0 for censoring")
         try:
             outcomes.append(_parse_outcome(data, row))
         except InvalidRecordError as error:

@@ -86,7 +86,7 @@ def test_a_vote_scores_the_probability_of_an_outcome(duration: float, event: Any
 
 
 def test_a_record_without_a_clear_outcome_is_rejected() -> None:
-    changes = [{"duration": -1}, {"duration": None}, {"event": None}, {"event": 2}]
+    changes = [{"duration": -1}, {"duration": None}, {"event": None}, {"duration": "long"}]
     rows = [row | change for row, change in zip(ROWS, changes, strict=False)] + ROWS[4:]
     assert len(check_data(draft().load_kind(), rows, {}).records) == len(ROWS) - 4
 
@@ -98,6 +98,11 @@ def test_a_site_maps_its_outcomes_by_role_or_by_the_tasks_names(target: str, eve
     own = sample.rename(columns={"time": "tage", "died": "tod"})
     mapped = check_data(kind, own, {target: "tage", event: "tod"})
     assert mapped.records == check_data(kind, sample, {}).records
+
+
+def test_a_sites_file_with_other_codes_for_the_event_is_refused_whole() -> None:
+    with pytest.raises(InvalidInputError, match="recode"):
+        check_data(draft().load_kind(), [row | {"event": row["event"] + 1} for row in ROWS], {})
 
 
 def test_a_draft_shows_nothing_of_the_longest_follow_up() -> None:
