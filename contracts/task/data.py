@@ -20,9 +20,10 @@ from pydantic import (
 from contracts.errors import InvalidTaskSpecError
 from contracts.sanitize import quote, quote_all
 from contracts.spec_model import SpecModel
+from contracts.task.dictionary import MAX_GROUPS, MAX_SUBGROUP_COLUMNS, Column, Subgroup
+from contracts.task.dictionary import ShortName as ShortName
 from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
 
-ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 StratumWeights = Literal["equal", "examples"]
@@ -76,6 +77,10 @@ class _Data(SpecModel):
                 raise ValueError(f"stratum_weights needs one share for each label: add or remove {odd[0]!r}")
         return self
 
+    def list_subgroups(self) -> dict[str, tuple[str, ...]]:
+        """Return the names of the groups that a validation reports separately, by column."""
+        return {}
+
     @abstractmethod
     def describe(self) -> list[tuple[str, str]]:
         """Return titles and texts that tell a hospital what the task reads and learns."""
@@ -128,6 +133,10 @@ class ChatData(_LanguageData):
     def loss_weights(self) -> StratumWeights:
         """Whether strata or examples weigh the same in training and votes."""
         return "equal" if self.strata and self.stratum_weights == "equal" else "examples"
+
+    def list_subgroups(self) -> dict[str, tuple[str, ...]]:
+        """Return any strata, as the column ``stratum``."""
+        return {"stratum": self.strata} if self.strata else {}
 
     def describe(self) -> list[tuple[str, str]]:
         """Say which parts of a conversation the model learns."""
@@ -217,6 +226,9 @@ class ModuleData(_Data):
         target: The column that it predicts.
         event: In a survival task, the column that tells events from censoring.
         labels: In a classification task, the target's values. A record's stratum is then its label.
+            Of two labels, the second is the positive one.
+        dictionary: The meaning of the columns. A site registers only data that agrees with it.
+        subgroups: The columns by which a validation divides the patients. They need not be inputs.
         options: The kind's own settings, which the sites validate.
     """
 
@@ -225,6 +237,8 @@ class ModuleData(_Data):
     target: ShortName
     event: ShortName | None = Field(None, exclude_if=not_)
     labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
+    dictionary: dict[ShortName, Column] = Field(default={}, exclude_if=not_)
+    subgroups: dict[ShortName, Subgroup] = Field(default={}, max_length=MAX_SUBGROUP_COLUMNS, exclude_if=not_)
     options: dict[ShortName, JsonValue] = Field(default_factory=dict)
     template: ClassVar[None] = None
     max_tokens: ClassVar[None] = None
@@ -239,11 +253,31 @@ class ModuleData(_Data):
 
     @property
     def columns(self) -> tuple[str, ...]:
-        """All columns that the task reads: the inputs, then the outcomes."""
+        """The columns that training reads: the inputs, then the outcomes."""
         return (*self.inputs, *self.outcomes)
 
+    @property
+    def subgroup_columns(self) -> tuple[str, ...]:
+        """The columns that a site stores only to form subgroups."""
+        return tuple(sorted(name for name in self.subgroups if name not in self.inputs))
+
+    @property
+    def positive_label(self) -> str | None:
+        """The label whose risk the model predicts, if there are two."""
+        return self.labels[1] if self.labels and len(self.labels) == 2 else None
+
+    def list_subgroups(self) -> dict[str, tuple[str, ...]]:
+        """Return the groups of the declared ``subgroups``, sorted by column."""
+        return {
+            name: self.subgroups[name].list_groups(self.dictionary.get(name))
+            for name in sorted(self.subgroups)
+        }
+
     def describe(self) -> list[tuple[str, str]]:
-        """List the columns, the labels and the options."""
+        """List the columns with their meaning, the labels, the subgroups and the options."""
+        read = (*self.columns, *self.subgroup_columns)
+        entries = [f"{quote(name)}: {self.dictionary[name]}" for name in read if name in self.dictionary]
+        groups = [f"{quote(name)}: {quote_all(each)}" for name, each in self.list_subgroups().items()]
         labels = f", one of {quote_all(self.labels)}" if self.labels else ""
         event = f", the time until {quote(self.event)}" if self.event else ""
         # The shortest first, so that a long list of features hides no other option.
@@ -251,8 +285,11 @@ class ModuleData(_Data):
         return [
             ("Kind", self.kind),
             # Never shortened: these are what the hospital consents to.
-            ("Reads", ", ".join(map(quote, self.columns))),
+            ("Reads", ", ".join(map(quote, read))),
             ("Learns", f"to predict {quote(self.target)}{labels}{event}"),
+            *([("Positive label", quote(self.positive_label))] if self.positive_label else []),
+            *((f"Column {number}", text) for number, text in enumerate(entries, 1)),
+            *([("Subgroups", "; ".join(groups))] if groups else []),
             ("Options", quote(", ".join(options))),
         ]
 
@@ -266,6 +303,33 @@ class ModuleData(_Data):
             raise ValueError("labels must be unique")
         # Raises `ValueError` for numbers that have no canonical form, and so no digest.
         rfc8785.dumps(self.options)
+        return self
+
+    @model_validator(mode="after")
+    def _check_dictionary(self) -> Self:
+        if unknown := self.dictionary.keys() - {*self.columns, *self.subgroups}:
+            raise ValueError(f"the dictionary describes {min(unknown)!r}, which the task does not read")
+        if self.labels and (target := self.dictionary.get(self.target)):
+            if target.type != "string" or target.categories:
+                raise ValueError(
+                    'labels lists the target\'s values: give it type = "string" and no categories'
+                )
+            if set(target.missing_values) & set(self.labels):
+                raise ValueError("a label is among the target's missingValues")
+        return self
+
+    @model_validator(mode="after")
+    def _check_subgroups(self) -> Self:
+        for name, groups in self.list_subgroups().items():
+            if name in (*self.outcomes, "patient"):
+                raise ValueError(f"subgroups cannot be formed by an outcome or the patient: remove {name!r}")
+            if not 2 <= len(set(groups)) == len(groups) <= MAX_GROUPS:
+                raise ValueError(
+                    f"the subgroups of {name!r} need cuts, or 2 to {MAX_GROUPS} distinct categories"
+                )
+            column = self.dictionary.get(name)
+            if column and column.categories and not set(groups) <= set(column.categories):
+                raise ValueError(f"the subgroups of {name!r} must be among its categories in the dictionary")
         return self
 
 

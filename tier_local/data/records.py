@@ -65,6 +65,7 @@ class Record:
         patient: The keyed hash of the patient's identifier, if the site has registered one.
         fields: In a task without a causal language model, the values by column, instead of `messages`.
         trainer_columns: The cells from which the messages were made, as a JSON object, for a trainer.
+        subgroup_fields: The values of the columns that only form subgroups. No model or plugin gets them.
     """
 
     messages: tuple[Message, ...]
@@ -72,6 +73,7 @@ class Record:
     patient: bytes | None = None
     fields: Mapping[str, Any] | None = None
     trainer_columns: str | None = None
+    subgroup_fields: Mapping[str, Any] | None = None
 
     @cached_property
     def identity(self) -> str:
@@ -120,6 +122,7 @@ class _Line(_Part):
 
 class _FieldsLine(_Line):
     fields: dict[str, Any]
+    subgroup_fields: dict[str, Any] | None = None
 
     def check(self, data: Data, strata: Mapping[str, int]) -> int:
         if missing := [column for column in data.columns if column not in self.fields]:
@@ -131,7 +134,7 @@ class _FieldsLine(_Line):
         return stratum
 
     def to_record(self, stratum: int) -> Record:
-        return Record((), stratum, self.patient_hash, self.fields)
+        return Record((), stratum, self.patient_hash, self.fields, subgroup_fields=self.subgroup_fields)
 
     @staticmethod
     def export(record: Record, data: Data) -> dict[str, Any]:

@@ -108,9 +108,20 @@ class Tabular(ModuleKind[_OptionsT]):
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         super().__init__(data, model_folder)
-        if not data.inputs or self.options.features.keys() != set(data.inputs):
-            raise InvalidInputError("data/options: features must describe exactly the columns of data.inputs")
-        self._features = {column: self.options.features[column] for column in data.inputs}
+        categories = {
+            name: Categories(categories=each.categories)
+            for name, each in data.dictionary.items()
+            if each.categories and name in data.inputs
+        }
+        if not data.inputs:
+            raise InvalidInputError(f"{data.kind} needs data.inputs")
+        if odd := self.options.features.keys() ^ (set(data.inputs) - categories.keys()):
+            raise InvalidInputError(
+                "data/options: features needs a scale for exactly the inputs that have no categories in "
+                f"data.dictionary; add or remove {min(odd)!r}"
+            )
+        features: dict[str, Scale | Categories] = {**self.options.features, **categories}
+        self._features = {column: features[column] for column in data.inputs}
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
