@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -10,6 +10,8 @@ from contracts.api.base import ResponseModel, StrictInteger
 
 MAX_FEATURES = 200
 """Statistics cover a task's first features only."""
+Exclusion = Literal["rejected", "withdrawn", "unusable"]
+"""Registration left the row out, the patient withdrew consent, or the record does not fit the task."""
 
 _Count = Annotated[StrictInteger, Field(ge=0, lt=1 << 40)]
 _Text = Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00]*$")]
@@ -22,10 +24,11 @@ class DatasetStatistics(BaseModel):
     """Counts of the usable records at one or more hospitals.
 
     Each hospital rounds down to a multiple of its minimum cell size, and reports 0 for fewer patients than
-    that. `records` includes `heldout_records`. `patients` counts only where records name their patient.
-    `features` has the records in each bin of each feature.
+    that. `records` includes `heldout_records` and `test_records`, but not the `excluded` ones. `patients`
+    counts only where records name their patient. `features` has the records in each bin of each feature.
 
-    With differential privacy, a hospital instead counts one record per patient, and adds noise.
+    With differential privacy, a hospital instead counts one record per patient, and adds noise. `excluded`
+    then counts the patients who have no usable record.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -33,6 +36,8 @@ class DatasetStatistics(BaseModel):
     sites: _Count
     records: _Count
     heldout_records: _Count
+    test_records: _Count = 0
+    excluded: dict[Exclusion, _Count] = {}
     patients: _Count
     labels: _Histogram
     features: Annotated[
@@ -43,8 +48,9 @@ class DatasetStatistics(BaseModel):
     @classmethod
     def total(cls, parts: Sequence["DatasetStatistics"]) -> "DatasetStatistics":
         """Add up the counts of several hospitals or networks. The sum may exceed the limits of a report."""
-        labels, features = Counter[str](), dict[str, Counter[str]]()
+        excluded, labels, features = Counter[Exclusion](), Counter[str](), dict[str, Counter[str]]()
         for part in parts:
+            excluded.update(part.excluded)
             labels.update(part.labels)
             for name, counts in part.features.items():
                 features.setdefault(name, Counter()).update(counts)
@@ -52,6 +58,8 @@ class DatasetStatistics(BaseModel):
             sites=sum(part.sites for part in parts),
             records=sum(part.records for part in parts),
             heldout_records=sum(part.heldout_records for part in parts),
+            test_records=sum(part.test_records for part in parts),
+            excluded=dict(excluded),
             patients=sum(part.patients for part in parts),
             labels=dict(labels),
             features={name: dict(counts) for name, counts in features.items()},

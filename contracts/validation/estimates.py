@@ -1,0 +1,50 @@
+"""A metric's value with its confidence interval."""
+
+import math
+from statistics import NormalDist
+from typing import Self
+
+from contracts.api.base import ResponseModel
+from contracts.api.confidence_intervals import wilson
+
+Z_95 = NormalDist().inv_cdf(0.975)
+_MAX_LOG_FACTOR = 20.0
+
+
+class Estimate(ResponseModel):
+    """A value with its 95% confidence interval, which covers sampling and any privacy noise."""
+
+    value: float
+    low: float
+    high: float
+
+    @classmethod
+    def from_normal(cls, value: float, error: float) -> Self:
+        """Return a normal interval, given the standard error."""
+        return cls(value=value, low=value - Z_95 * error, high=value + Z_95 * error)
+
+    @classmethod
+    def from_ratio(cls, value: float, log_error: float) -> Self:
+        """Return a log-normal interval, given the standard error of the logarithm."""
+        factor = math.exp(min(Z_95 * log_error, _MAX_LOG_FACTOR))
+        return cls(value=value, low=value / factor, high=value * factor)
+
+    @classmethod
+    def from_proportion(cls, value: float, error: float, trials: float = math.inf) -> Self:
+        """Return an interval within 0 and 1: Wilson's, for the sample size that has this standard error.
+
+        Args:
+            value: The proportion, which noise may have pushed beyond 0 or 1.
+            error: Its standard error.
+            trials: The sample size to assume at 0 and 1, where the standard error shows only the noise.
+        """
+        value = min(1.0, max(0.0, round(value, 12)))
+        if 0 < value < 1:
+            trials = value * (1 - value) / max(error, 1e-9) ** 2
+        else:
+            trials = min(trials, Z_95 / max(error, 1e-9))
+        low, high = wilson(value * (trials := max(trials, 1e-9)), trials)
+        return cls(value=value, low=min(low, value), high=max(high, value))
+
+    def __format__(self, spec: str) -> str:
+        return f"{self.value:{spec}} [{self.low:{spec}}, {self.high:{spec}}]"

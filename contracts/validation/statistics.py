@@ -1,0 +1,176 @@
+"""What hospitals report about a model. All of it adds up, so sites, networks and the hub share one form.
+
+With differential privacy, values carry noise and may be negative: clipping them at 0 would inflate rare
+events. See ADR 0119.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from statistics import fmean
+from typing import Annotated, Literal, Self, TypeVar
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from contracts.api.base import Name, StrictInteger
+from contracts.api.statistics import DatasetStatistics
+from contracts.digests import Digest
+
+MAX_LOG_ODDS = 16.0
+MAX_RISK_BINS = 200
+LOG_ODDS_DECIMALS = 2
+
+MetricName = Annotated[str, Field(pattern=r"^[a-z][a-z0-9_]{0,39}$")]
+Absence = Literal["no reply", "failed", "refused"]
+"""Why a hospital is missing from a validation."""
+
+_T, _Total = TypeVar("_T"), TypeVar("_Total")
+_Count = Annotated[StrictInteger, Field(gt=-(1 << 40), lt=1 << 40)]
+_Sites = Annotated[StrictInteger, Field(ge=0, le=10_000)]
+_Sum = Annotated[float, Field(gt=-1e100, lt=1e100)]
+_Variance = Annotated[float, Field(ge=0, lt=1e100)]
+_Text = Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00]*$")]
+_CLOSED = Field(json_schema_extra={"additionalProperties": False})
+
+
+class _Report(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+
+class RiskBin(_Report):
+    """The outcomes of records with similar risks.
+
+    `log_odds` and `spread` are the mean and the standard deviation of their predicted log odds.
+    """
+
+    log_odds: Annotated[float, Field(ge=-MAX_LOG_ODDS, le=MAX_LOG_ODDS)]
+    spread: Annotated[float, Field(ge=0, le=MAX_LOG_ODDS)] = 0.0
+    events: _Count
+    non_events: _Count
+
+
+class MetricSums(_Report):
+    """The terms of a metric that is a ratio of sums, such as the correct predictions and all predictions.
+
+    `squares` sums the squared terms of the numerator. The variances are those of the added noise.
+    """
+
+    numerator: _Sum
+    denominator: _Sum
+    squares: _Sum
+    numerator_variance: _Variance = 0.0
+    denominator_variance: _Variance = 0.0
+
+    @classmethod
+    def total(cls, parts: Sequence[Self]) -> "MetricSums":
+        """Add up the sums of different patients."""
+        sums = {name: math.fsum(getattr(each, name) for each in parts) for name in cls.model_fields}
+        return cls.model_construct(None, **sums)
+
+
+class CohortStatistics(_Report):
+    """A model's results on a set of patients: `risks` if the task has two labels, or else `metrics`.
+
+    `noise_variance` is that of each count in `risks`.
+    """
+
+    patients: _Count = 0
+    records: _Count = 0
+    risks: Annotated[tuple[RiskBin, ...], Field(max_length=MAX_RISK_BINS)] = ()
+    metrics: Annotated[dict[MetricName, MetricSums], Field(max_length=20), _CLOSED] = {}
+    noise_variance: _Variance = 0.0
+
+    @classmethod
+    def total(cls, parts: Sequence[Self]) -> "CohortStatistics":
+        """Add up the results of different patients. The sum may exceed the limits of a report."""
+        return cls.model_construct(
+            patients=sum(each.patients for each in parts),
+            records=sum(each.records for each in parts),
+            risks=merge_bins([each for part in parts for each in part.risks]),
+            metrics=_total_by_key((each.metrics for each in parts), MetricSums.total),
+            noise_variance=sum(each.noise_variance for each in parts),
+        )
+
+    @property
+    def design_effect(self) -> float:
+        """The factor on variances that counts each patient's records as if they were copies of one."""
+        return max(1.0, self.records / max(1, self.patients))
+
+
+_Groups = Annotated[dict[_Text, CohortStatistics], Field(max_length=50), _CLOSED]
+
+
+class ValidationStatistics(_Report):
+    """A model's results at one or more hospitals.
+
+    `test` covers patients who neither trained nor voted, and `subgroups` divides them by column and group.
+    `heldout` has the risks of the validation part, and serves only to recalibrate. `external_sites` counts
+    the `sites` that only validate, all of whose patients are test patients.
+    """
+
+    sites: _Sites
+    external_sites: _Sites = 0
+    test: CohortStatistics
+    subgroups: Annotated[dict[_Text, _Groups], Field(max_length=8), _CLOSED] = {}
+    heldout: CohortStatistics = CohortStatistics()
+
+    @classmethod
+    def total(cls, parts: Sequence[Self]) -> "ValidationStatistics":
+        """Add up the results of several hospitals or networks. The sum may exceed the limits of a report."""
+        return cls.model_construct(
+            sites=sum(each.sites for each in parts),
+            external_sites=sum(each.external_sites for each in parts),
+            test=CohortStatistics.total([each.test for each in parts]),
+            subgroups=_total_by_key(
+                (each.subgroups for each in parts), lambda each: _total_by_key(each, CohortStatistics.total)
+            ),
+            heldout=CohortStatistics.total([each.heldout for each in parts]),
+        )
+
+
+class NetworkValidation(_Report):
+    """A network's report about one model. No other party can verify it.
+
+    `hospitals` has the test results of those that consent to being named. `absent_sites` counts the
+    hospitals that are not in `statistics`, by reason. `cohort` describes all records, for the study report.
+    """
+
+    task_digest: Digest
+    model_digest: Digest
+    statistics: ValidationStatistics
+    hospitals: Annotated[dict[Name, CohortStatistics], Field(max_length=1000), _CLOSED] = {}
+    absent_sites: dict[Absence, _Sites] = {}
+    cohort: DatasetStatistics | None = None
+
+
+def merge_bins(bins: Sequence[RiskBin]) -> tuple[RiskBin, ...]:
+    """Sort bins by risk. Merge those with equal risks, and neighbors until `MAX_RISK_BINS` suffice."""
+    width = 10.0**-LOG_ODDS_DECIMALS
+    while len({round(each.log_odds / width) for each in bins}) > MAX_RISK_BINS:
+        width *= 2
+    groups = defaultdict(list)
+    for each in bins:
+        groups[round(each.log_odds / width)].append(each)
+    return tuple(_merge(groups[key]) for key in sorted(groups))
+
+
+def _merge(bins: Sequence[RiskBin]) -> RiskBin:
+    weights = [max(1, each.events + each.non_events) for each in bins]
+    mean = fmean([each.log_odds for each in bins], weights)
+    variance = fmean([each.spread**2 + (each.log_odds - mean) ** 2 for each in bins], weights)
+    return RiskBin.model_construct(
+        log_odds=round(mean, LOG_ODDS_DECIMALS),
+        spread=round(math.sqrt(variance), LOG_ODDS_DECIMALS),
+        events=sum(each.events for each in bins),
+        non_events=sum(each.non_events for each in bins),
+    )
+
+
+def _total_by_key(
+    parts: Iterable[Mapping[str, _T]], total: Callable[[Sequence[_T]], _Total]
+) -> dict[str, _Total]:
+    groups = defaultdict(list)
+    for part in parts:
+        for key, value in part.items():
+            groups[key].append(value)
+    return {key: total(values) for key, values in groups.items()}
