@@ -3,6 +3,7 @@
     task.json                  the task's spec
     adapter.safetensors        the federated model
     run.json                   the columns, the rounds and the relaxed rules
+    validation.json            the federated model's metrics at all hospitals, and its recalibration
     adapters/NAME.safetensors  the baselines
     hospitals/NETWORK/NAME/    each hospital's own run, if it personalized the model
 
@@ -16,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from pathlib import Path
 from statistics import fmean
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 from urllib.parse import quote
 
 import numpy as np
@@ -26,9 +27,10 @@ from pydantic import BaseModel, ConfigDict, FiniteFloat, ValidationError
 from collegium.cli.output import print_status, progress_bars
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.digests import sha256_digest
+from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
+from contracts.validation.results import VALIDATION_FILE, Validation
 from tier_local.data.cells import has_value, parse_text
 from tier_local.data.layout import Header, Layout, get_nested
 from tier_local.data.records import InvalidRecordError, Message, sample_evenly
@@ -46,7 +48,7 @@ from tier_local.evaluation.results import (
     SHARED,
     Evaluation,
 )
-from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_file, read_input
+from tier_local.files import DEFAULT_CACHE, make_output_folder, read_input
 from tier_local.kinds.base import AnyKind, ExportOptions
 from tier_local.kinds.registry import load_exam, load_kind
 from tier_local.models.model_cache import find as find_base_model
@@ -63,6 +65,7 @@ if TYPE_CHECKING:
 
 RUN_FILE, HOSPITALS_FOLDER = "run.json", "hospitals"
 _MAX_LEGEND_ENTRIES = 10
+_ModelT = TypeVar("_ModelT", bound=BaseModel)
 
 
 class RoundSummary(BaseModel):
@@ -151,10 +154,7 @@ class Run:
             )
         contents = _RunFile(adapters=[FEDERATED])
         if (file := folder / RUN_FILE).exists():
-            try:
-                contents = _RunFile.model_validate_json(read_input(file, "the run"))
-            except ValidationError as error:
-                raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
+            contents = _read_json(_RunFile, file, "the run")
         return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), contents)
 
     @classmethod
@@ -218,16 +218,27 @@ class Run:
         folders = sorted((self.folder / HOSPITALS_FOLDER).glob("*/[!.]*/"))
         return {f"{each.parent.name}/{each.name}": Run.load(each, self.model_cache) for each in folders}
 
+    @property
+    def validation(self) -> Validation | None:
+        """The federated model's metrics on all hospitals' test patients; None if it was not validated."""
+        if not (file := self.folder / VALIDATION_FILE).exists():
+            return None
+        if self._is_validated_by(validation := _read_json(Validation, file, "the validation")):
+            return validation
+        print_status(f"warning: {file} is of another model, so it and its recalibration do not apply")
+        return None
+
     def read_comparison(self) -> Evaluation:
         """Return the comparison of a hospital's own models on its test patients, relative to `alone`."""
         if self._contents.owner is None:
             raise InvalidInputError(f"{self.folder} is not a hospital's own run; see `Run.hospitals`")
-        try:
-            return Evaluation.model_validate_json(
-                read_input(file := self.folder / COMPARISON_FILE, "the comparison")
-            )
-        except ValidationError as error:
-            raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
+        return _read_json(Evaluation, self.folder / COMPARISON_FILE, "the comparison")
+
+    def add_validation(self, validation: Validation) -> None:
+        """Store the consortium's validation of the federated model."""
+        if not self._is_validated_by(validation):
+            raise InvalidInputError(f"the validation is of another model than the one in {self.folder}")
+        atomic_write(self.folder / VALIDATION_FILE, validation.model_dump_json(indent=2).encode())
 
     def add_comparison(self, comparison: Evaluation) -> None:
         """Store the comparison of a hospital's own models."""
@@ -326,7 +337,7 @@ class Run:
             update={
                 "rejected": tuple(rejected),
                 "relaxed_rules": self.relaxed_rules,
-                "adapter_digests": {name: sha256_digest(mmap_file(file)) for name, file in files.items()},
+                "adapter_digests": {name: file_digest(file) for name, file in files.items()},
             }
         )
 
@@ -459,6 +470,10 @@ class Run:
         owner = self._contents.owner
         return None if owner is None or owner.label_offsets is None else np.array(owner.label_offsets)
 
+    def _is_validated_by(self, validation: Validation) -> bool:
+        file = self.folder / ADAPTER_FILE
+        return file.is_file() and validation.model_digest == file_digest(file)
+
     def _select_input_columns(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
         """Return the columns by role. Unlike training data, new records need no patient and no site."""
         named = dict(self._contents.columns)
@@ -510,6 +525,13 @@ class Chat:
         (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
         self._messages = [*messages, Message(role="assistant", content=completion)]
         return completion
+
+
+def _read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:
+    try:
+        return model.model_validate_json(read_input(file, what))
+    except ValidationError as error:
+        raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
 
 
 def _read_patient_cells(file: RowFile, layout: Layout) -> dict[int, Any]:
