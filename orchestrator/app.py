@@ -75,6 +75,7 @@ _ROUTERS = (
     messages.router,
     coordinator_routes.router,
     models.router,
+    models.report_router,
     reports.router,
     intents.router,
     rounds.ledger_router,

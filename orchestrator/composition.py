@@ -29,6 +29,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserService
 from orchestrator.models.service import EvaluationService
+from orchestrator.models.validation import ValidationService
 from orchestrator.options import AppOptions
 from orchestrator.reports.evidence import EvidenceService
 from orchestrator.rounds.comments import CommentService
@@ -110,6 +111,7 @@ def build_services(
         deployment,
         EnrolmentService(database, deployment, clock, signatures, actions),
         EvaluationService(database, clock),
+        ValidationService(database, clock),
         IdempotencyService(database, clock),
         WebhookService(database, outlet.receivers, outlet.key, clock),
     )

@@ -3,12 +3,13 @@
 from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from collegium.client import artifacts
-from collegium.client.errors import HubRejectedError
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.events import Event, EventStream
 from collegium.client.session import Session, parse_response
+from collegium.system.files import atomic_write
 from contracts.api.base import ResponseModel
 from contracts.api.communication import CommunicationResponse
 from contracts.api.comparison import ComparisonResponse
@@ -27,6 +28,10 @@ from contracts.api.tasks import ImprovementResponse, TaskResponse
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
+
+if TYPE_CHECKING:
+    from contracts.validation.results import Validation
+    from contracts.validation.statistics import NetworkValidation
 
 Item = TypeVar("Item", bound=ResponseModel)
 
@@ -148,6 +153,13 @@ class Client(Session):
         """Replace the counts of the operator's own network for the task template with this digest."""
         self.send("PUT", f"/v1/nodes/{node}/statistics/{template}", json=statistics.model_dump())
 
+    def report_validation(self, node: str, task: int, report: "NetworkValidation") -> None:
+        """Replace the report of the operator's own network about one of a task's models.
+
+        The hub responds with 404 until it has indexed the final round that produced the model.
+        """
+        self.send("PUT", f"/v1/nodes/{node}/validations/{task}", json=report.model_dump(mode="json"))
+
     def report_withdrawal(
         self, node: str, *, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
@@ -214,6 +226,38 @@ class Client(Session):
     def models(self, task: int | None = None) -> Iterator[ModelResponse]:
         """List the models produced by finalized rounds, newest first, optionally of one task only."""
         return self._list(ModelResponse, "/v1/models", task=task)
+
+    def validation(self, task: int, model: str | None = None) -> "Validation | None":
+        """Return a model's metrics on the networks' test patients, or None if no network has reported.
+
+        Args:
+            task: The task's number.
+            model: The model's digest. Default: the task's latest.
+        """
+        from contracts.validation.results import Validation
+
+        try:
+            found = parse_response(Validation, self.get(f"/v1/tasks/{task}/validation", model=model))
+        except HubRejectedError as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                return None
+            raise
+        if model not in (None, found.model_digest):
+            raise HubUnavailableError(f"the hub sent the validation of another model than {model}")
+        return found
+
+    def download_validation(self, task: int, model: str, folder: Path) -> "Validation | None":
+        """Save a model's validation in its folder, where exports find the recalibration, and return it.
+
+        If there is none, an earlier file is removed.
+        """
+        from contracts.validation.results import VALIDATION_FILE
+
+        if (found := self.validation(task, model)) is None:
+            (folder / VALIDATION_FILE).unlink(missing_ok=True)
+        else:
+            atomic_write(folder / VALIDATION_FILE, found.model_dump_json().encode())
+        return found
 
     def compare_models(self, a: str, b: str) -> ComparisonResponse:
         """Return the evaluation metrics of model ``b`` minus those of model ``a``. Both are digests."""

@@ -11,13 +11,15 @@ ANONYMOUS_BODY_LIMIT_BYTES = 1 << 14
 BODY_TIMEOUT_S = 20.0
 MAX_VALUES = 10_000
 """Maximum number of JSON values. Each unknown field costs time as a separate validation error."""
+LARGE_BODY_LIMIT_BYTES, LARGE_MAX_VALUES = 4 << 20, 250_000
+"""For validation reports: 300 hospitals and subgroups, each with the maximum number of risk bins."""
 
 
-async def read_body(request: Request, limit_bytes: int) -> bytes:
+async def read_body(request: Request, limit_bytes: int, max_values: int = MAX_VALUES) -> bytes:
     """Read a complete request body of at most `limit_bytes`.
 
     Raises:
-        TooLargeError: The body has too many bytes, or `MAX_VALUES` commas (a cheap count of JSON values).
+        TooLargeError: The body has too many bytes, or `max_values` commas (a cheap count of JSON values).
         RequestTimeoutError: It did not arrive in time.
         ClientDisconnect: The client disconnected.
     """
@@ -33,8 +35,8 @@ async def read_body(request: Request, limit_bytes: int) -> bytes:
                     raise _too_large(limit_bytes)
     except TimeoutError as error:
         raise RequestTimeoutError(f"the body did not arrive within {BODY_TIMEOUT_S:.0f} s") from error
-    if body.count(b",") >= MAX_VALUES:
-        raise TooLargeError(f"a body has at most {MAX_VALUES} values")
+    if body.count(b",") >= max_values:
+        raise TooLargeError(f"a body has at most {max_values} values")
     return bytes(body)
 
 

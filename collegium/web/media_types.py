@@ -10,7 +10,7 @@ from fastapi.routing import APIRoute
 from pydantic import BaseModel
 from pydantic_core import from_json
 
-from collegium.web.body_limits import BODY_LIMIT_BYTES, read_body
+from collegium.web.body_limits import BODY_LIMIT_BYTES, MAX_VALUES, read_body
 from collegium.web.errors import ApiError
 
 _JSON = "application/json"
@@ -35,15 +35,15 @@ class JsonRequest(Request):
         """Convert an unread request into a `JsonRequest`, which limits the body's size and nesting."""
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
-    async def body(self, limit_bytes: int = BODY_LIMIT_BYTES) -> bytes:
-        """Read and cache the request body, up to `limit_bytes`.
+    async def body(self, limit_bytes: int = BODY_LIMIT_BYTES, max_values: int = MAX_VALUES) -> bytes:
+        """Read and cache the request body, up to `limit_bytes` and `max_values`.
 
         Raises:
             TooLargeError: The body is too large.
             RequestTimeoutError: It did not arrive in time.
         """
         if not hasattr(self, "_body"):
-            self._body = await read_body(self, limit_bytes)
+            self._body = await read_body(self, limit_bytes, max_values)
         return self._body
 
     async def json(self) -> Any:

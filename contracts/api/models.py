@@ -20,8 +20,8 @@ CardLimitation = Literal[
     "aggregates_unchecked",
     "no_differential_privacy",
     "reports_missing",
-    "not_evaluated",
-    "no_results_by_stratum",
+    "not_validated",
+    "recalibrated",
 ]
 """Caveats that a model card lists. Most appear only where they apply."""
 
@@ -118,6 +118,20 @@ class ResultsResponse(EvaluationResponse):
     strata: tuple[StratumResponse, ...]
 
 
+class ValidationSummaryResponse(ResponseModel):
+    """A model's main metric on the test patients of the `nodes` that have validated it.
+
+    `metric` is null if the patients or events are too few. If `is_recalibrated`, the model's file alone gives
+    other risks than the validated ones: keep the validation next to it, as `validation.json`.
+    """
+
+    nodes: tuple[str, ...]
+    sites: int
+    patients: int
+    metric: MetricResponse | None
+    is_recalibrated: bool
+
+
 class NetworkResponse(ResponseModel):
     """A network, identified by its node's address."""
 
@@ -141,6 +155,7 @@ class ModelResponse(ResponseModel):
     is_latest: bool
     trained_by: tuple[NetworkResponse, ...]
     evaluation: EvaluationResponse | None
+    validation: ValidationSummaryResponse | None = None
 
 
 class AncestorResponse(ResponseModel):

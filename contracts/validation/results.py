@@ -34,7 +34,8 @@ class CohortResult(ResponseModel):
     """A model's metrics on a set of test patients, the most important one first.
 
     `metrics` is empty if the patients or events are too few. Only risks have `events`, `curves` and
-    `baselines`, which are the metrics of predicting the prevalence.
+    `baselines`, which are the metrics of predicting the prevalence. Networks, hospitals and subgroups have no
+    `curves`, which would give their risk bins away.
     """
 
     patients: int
@@ -45,7 +46,7 @@ class CohortResult(ResponseModel):
     curves: RiskCurves | None = None
 
     @classmethod
-    def compute(cls, cohort: CohortStatistics, recalibration: Recalibration) -> Self:
+    def compute(cls, cohort: CohortStatistics, recalibration: Recalibration, *, curves: bool = True) -> Self:
         """Compute the metrics of a cohort's statistics."""
         patients, records = max(0, cohort.patients), max(0, cohort.records)
         table = RiskTable.from_statistics(cohort).recalibrate(recalibration)
@@ -57,7 +58,7 @@ class CohortResult(ResponseModel):
             metrics=table.compute_metrics(),
             events=round(table.events),
             baselines=table.compute_baselines(),
-            curves=table.compute_curves(),
+            curves=table.compute_curves() if curves else None,
         )
 
 
@@ -100,7 +101,9 @@ class Validation(ResponseModel):
         cohorts = [each.cohort for each in reports.values() if each.cohort is not None]
 
         def compute_all(groups: Mapping[str, CohortStatistics]) -> dict[str, CohortResult]:
-            return {name: CohortResult.compute(each, recalibration) for name, each in groups.items()}
+            return {
+                name: CohortResult.compute(each, recalibration, curves=False) for name, each in groups.items()
+            }
 
         return cls(
             task_digest=task_digest,
@@ -113,7 +116,7 @@ class Validation(ResponseModel):
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
-                    result=CohortResult.compute(each.statistics.test, recalibration),
+                    result=CohortResult.compute(each.statistics.test, recalibration, curves=False),
                     hospitals=compute_all(each.hospitals),
                 )
                 for name, each in reports.items()

@@ -76,7 +76,7 @@ class CohortStatistics(_Report):
 
     patients: _Count = 0
     records: _Count = 0
-    risks: Annotated[tuple[RiskBin, ...], Field(max_length=MAX_RISK_BINS)] = ()
+    risks: Annotated[tuple[RiskBin, ...], Field(max_length=MAX_RISK_BINS, fail_fast=True)] = ()
     metrics: Annotated[dict[MetricName, MetricSums], Field(max_length=20), _CLOSED] = {}
     noise_variance: _Variance = 0.0
 

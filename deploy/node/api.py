@@ -51,7 +51,9 @@ def _load_node(context: ContextDep) -> Node:
 
 
 NodeDep = Annotated[Node, Depends(_load_node)]
-ModelFile = Literal["adapter.safetensors", "task.json", "adapter_config.json", "adapter_model.safetensors"]
+ModelFile = Literal[
+    "adapter.safetensors", "task.json", "validation.json", "adapter_config.json", "adapter_model.safetensors"
+]
 TaskQuery = Annotated[int | None, Query(ge=1, le=MAX_SAFE_INTEGER)]
 NamePath = Annotated[SiteName, fastapi.Path(examples=["hospital-1"])]
 
@@ -200,8 +202,13 @@ def fetch_model(summary: TaskDep, node: NodeDep, context: ContextDep) -> Job:
 
 @operate.get("/v1/tasks/{task}/model/{file}", **FILE_RESPONSE)
 def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
-    """Download a file of the model that was fetched last. PEFT loads the two named `adapter_*`."""
+    """Download a file of the model that was fetched last. PEFT loads the two named `adapter_*`.
+
+    `validation.json` has the metrics, and any recalibration that predictions and exports must apply.
+    """
     if not (path := _get_model_folder(context, task) / file).exists():
+        if file == "validation.json":
+            raise NotFoundError(f"once the model is validated, fetch it: POST /v1/tasks/{task}/model")
         if path.with_name("adapter.safetensors").exists():
             raise NotFoundError(f"there is no {file}: full fine-tuning needs `collegium export`")
         raise NotFoundError(f"fetch the model first: POST /v1/tasks/{task}/model")

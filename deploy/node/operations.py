@@ -257,7 +257,7 @@ class Node:
         progress("comparing the rounds' aggregates with the chain")
         verify_model(self.config, hub, task, state)
         progress(f"downloading the adapter {state.parent_digest}")
-        download_model(hub, state, folder)
+        download_model(hub, task, state, folder)
         return {"digest": state.parent_digest, "rounds_played": state.rounds_played, "is_over": state.is_over}
 
     def report_withdrawal(self, notice: WithdrawalNotice, task: int | None) -> WithdrawalResponse:

@@ -18,7 +18,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from collegium.access.refusals import RefusalLog
 from collegium.web.addresses import normalize_address
 from collegium.web.audit_context import AuditAction, AuditContext, audit_as
-from collegium.web.body_limits import BODY_LIMIT_BYTES
+from collegium.web.body_limits import BODY_LIMIT_BYTES, LARGE_BODY_LIMIT_BYTES
 from collegium.web.correlation import correlation_id
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
@@ -91,7 +91,7 @@ class _Request:
         if self._keeps_body and message["type"] == "http.request":
             self._body += message.get("body", b"")
             # An oversized body is refused anyway, and needs no digest.
-            self._keeps_body = len(self._body) <= BODY_LIMIT_BYTES
+            self._keeps_body = len(self._body) <= LARGE_BODY_LIMIT_BYTES
         return message
 
     def is_refused(self, status: int) -> bool:
@@ -130,7 +130,7 @@ class _Request:
             about: Mapping[str, Any] = self._scope.get("state", {}).get("about", {})
             return about
         try:
-            body = from_json(self._body) if self._body else {}
+            body = from_json(self._body) if 0 < len(self._body) <= BODY_LIMIT_BYTES else {}
         except ValueError:
             return {}
         if not isinstance(body, dict):

@@ -1,4 +1,4 @@
-"""`collegium models`: list the adapters of final rounds, and manage task templates."""
+"""`collegium models`: list and download the adapters of final rounds, and manage task templates."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,21 +8,55 @@ import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import read_json_object
+from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
 
 if TYPE_CHECKING:
     from contracts.api.drafts import TaskTemplateResponse
+    from contracts.api.models import ModelResponse
 
-app = CommandGroup(help="List trained adapters and manage task templates.")
+app = CommandGroup(help="List and download trained adapters, and manage task templates.")
+
+ModelOption = Annotated[str | None, typer.Option(help="The model's digest. Default: the task's latest.")]
 
 
 @app.result_command("list")
 def list_models(api: Hub) -> CommandResult:
-    """List the adapters of final rounds, newest first. Download one with `collegium task artifacts get`."""
+    """List the adapters of final rounds, newest first. Download one with `collegium models download`."""
     return list_result(
         api.models(),
-        lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,
+        _format_model,
         "no adapters found: no round is final yet",
+    )
+
+
+def _format_model(model: "ModelResponse") -> str:
+    line = f"{model.digest}  task {model.task}, round {model.round}" + ", newest" * model.is_latest
+    if (summary := model.validation) is None:
+        return line
+    metric = f", {summary.metric.name} {summary.metric.value:.3f}" if summary.metric else ""
+    return line + metric + ", needs the recalibration in its validation.json" * summary.is_recalibrated
+
+
+@app.result_command("download")
+def download(
+    api: Hub,
+    task: TaskOption,
+    out: Annotated[Path, typer.Option(help="The folder to write.")],
+    model: ModelOption = None,
+) -> CommandResult:
+    """Download a model with its task spec and its validation, whose recalibration exports apply."""
+    found = next((each for each in api.models(task) if model in (None, each.digest)), None)
+    if found is None:
+        raise bad_input(f"task {task} has no such model; see `collegium models list`", "unknown_model")
+    with translate_file_errors(out):
+        out.mkdir(parents=True, exist_ok=True)
+        validation = api.download_validation(task, found.digest, out)
+        api.download(api.task(task).spec_digest, out / "task.json")
+        api.download(found.digest, out / "adapter.safetensors")
+    return CommandResult(
+        {"digest": found.digest, "folder": str(out), "is_validated": validation is not None},
+        f"downloaded the model of round {found.round} to {out}\n"
+        f"{validation or 'no network has validated it yet; a later download may bring a recalibration'}",
     )
 
 

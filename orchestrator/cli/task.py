@@ -84,7 +84,10 @@ def get_artifact(
     out: Annotated[Path, typer.Option(help="The file to write.")],
     api: Hub,
 ) -> CommandResult:
-    """Download an artifact. The file appears only after its digest has been verified."""
+    """Download an artifact. The file appears only after its digest has been verified.
+
+    For a model, use `collegium models download`, which includes any recalibration.
+    """
     with translate_file_errors(out):
         api.download(digest, out)
     return CommandResult({"digest": digest, "file": str(out)}, f"downloaded {digest} to {out}")

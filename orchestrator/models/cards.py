@@ -6,7 +6,7 @@ from contracts.api.communication import CommunicationResponse
 from contracts.api.models import AccuracyResponse, CardLimitation, ModelCardResponse
 
 LIMITS: dict[CardLimitation, str] = {
-    "reports_unchecked": "Training metrics are self-reported by each network and cannot be verified.",
+    "reports_unchecked": "Training and validation metrics are self-reported and cannot be verified.",
     "evaluated_by_admin": "Evaluations were run by the consortium's admin on the named test sets.",
     "no_clinical_validation": "Scores show a proposal's effect on the voters' own records. They are not a "
     "clinical validation.",
@@ -14,8 +14,9 @@ LIMITS: dict[CardLimitation, str] = {
     "aggregates_unchecked": "The hub has not recomputed every round of this model. Check it with "
     "`collegium verify`.",
     "reports_missing": "The last report of a network that trained this model cannot be read.",
-    "not_evaluated": "No evaluation of this model is recorded.",
-    "no_results_by_stratum": "No results by stratum are recorded for this model.",
+    "not_validated": "No network has validated this model on its test patients.",
+    "recalibrated": "The model's file alone gives miscalibrated risks. Keep `validation.json` next to it, so "
+    "that predictions and exports apply the recalibration.",
 }
 _ACCURACY = ("accuracy", "95 % interval", "records")
 
@@ -64,6 +65,8 @@ def render_markdown(card: ModelCardResponse) -> str:
         f"The adapter that round {model.round} of task {model.task} ({model.task_name or 'unnamed'}) "
         "ended with.",
         _table(("what", "value"), facts),
+        "## Validation",
+        _validation(card),
         "## Lineage",
         _table(("round", "model", "proposals", "accepted"), lineage),
         "## Contributions that were accepted",
@@ -86,6 +89,17 @@ def render_markdown(card: ModelCardResponse) -> str:
         "".join(f"* {LIMITS[each]}\n" for each in card.limits),
     )
     return "\n\n".join(paragraphs)
+
+
+def _validation(card: ModelCardResponse) -> str:
+    if (summary := card.model.validation) is None:
+        return "None."
+    cohort = f"{summary.patients} test patients at {summary.sites} hospital(s)"
+    if (metric := summary.metric) is None:
+        return f"Too few patients or events for a metric: {cohort}."
+    return (
+        f"{metric.name} {metric.value:.3f} (95 % interval {metric.low:.3f} to {metric.high:.3f}), {cohort}."
+    )
 
 
 def _privacy(card: ModelCardResponse) -> str:

@@ -8,12 +8,12 @@ from sqlalchemy.orm import undefer
 
 from collegium.database.base import collate_binary
 from collegium.web.keyset import Key
-from contracts.api.models import EvaluationResponse, ResultsResponse
+from contracts.api.models import EvaluationResponse, ResultsResponse, ValidationSummaryResponse
 from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.tables import LABELS
 from orchestrator.database import Repository
-from orchestrator.models.tables import EvaluationRecord
+from orchestrator.models.tables import EvaluationRecord, ValidationRecord
 
 MAX_RESULTS = 20
 
@@ -40,6 +40,17 @@ class EvaluationRepository(Repository):
         found = self._session.scalars(self._largest_first(digests)).all()
         largest = {each.digest: each for each in reversed(found)}
         return {digest: EvaluationResponse.model_validate(each) for digest, each in largest.items()}
+
+    def load_validation_summaries(
+        self, tasks: Collection[int]
+    ) -> dict[tuple[int, str], ValidationSummaryResponse]:
+        """Return the main results of these tasks' validated models, keyed by task and model digest."""
+        record = ValidationRecord
+        query = select(record.task, record.model_digest, record.summary).where(record.task.in_(tasks))
+        return {
+            (task, model): ValidationSummaryResponse.model_validate(summary)
+            for task, model, summary in self._session.execute(query)
+        }
 
     def curves(
         self, tasks: Sequence[TaskResponse], *, first_and_last_only: bool = False

@@ -1,4 +1,4 @@
-"""REST endpoints for models: their evaluations on test sets, model cards and comparisons."""
+"""REST endpoints for models: their validations, evaluations on test sets, model cards and comparisons."""
 
 from http import HTTPStatus
 from typing import Annotated, Self
@@ -13,7 +13,10 @@ from contracts.api.base import ListPage, Name, NonNegativeInt, StrictInteger
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import EvaluationResponse, ModelCardResponse, ModelResponse, ResultsResponse
 from contracts.digests import Digest
+from contracts.validation.results import Validation
+from contracts.validation.statistics import NetworkValidation
 from orchestrator.artifacts.service import ArtifactService
+from orchestrator.governance.members.policies import require_operator
 from orchestrator.models.cards import render_markdown
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.service import (
@@ -23,12 +26,14 @@ from orchestrator.models.service import (
     list_newest_models,
 )
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.authorization import AuthenticatedRoute
-from orchestrator.web.bodies import Body, Float, NoNullBytes
-from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
+from orchestrator.models.validation import ValidationService, require_validation
+from orchestrator.web.authorization import AuthenticatedRoute, Caller, LargeBodyRoute
+from orchestrator.web.bodies import Body, FewErrors, Float, NoNullBytes
+from orchestrator.web.paths import NodeInPath, RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["models"], route_class=AuthenticatedRoute)
+report_router = APIRouter(prefix="/v1", tags=["models"], route_class=LargeBodyRoute)
 
 MAX_STRATA = 1000
 """The same limit as in a task spec."""
@@ -38,6 +43,7 @@ _MARKDOWN = "text/markdown"
 
 ModelInPath = Annotated[Digest, Path(alias="digest", description="the adapter's digest")]
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only models of this task")]
+ModelInQuery = Annotated[Digest | None, Query(description="a model's digest; by default, the task's latest")]
 Compared = Annotated[Digest, Query(description="an adapter's digest; an initial adapter is the base model")]
 
 
@@ -85,6 +91,29 @@ class EvaluationRequest(Body):
         if strata and sums != (self.records, self.correct):
             raise ValueError("records and correct of the strata must add up to the totals")
         return self
+
+
+@report_router.put("/nodes/{node}/validations/{task}", status_code=HTTPStatus.NO_CONTENT)
+def report_validation(
+    node: NodeInPath,
+    task: TaskInPath,
+    report: Annotated[NetworkValidation, FewErrors],
+    services: ServicesDep,
+    caller: Caller,
+) -> None:
+    """Report a model's results in the operator's network, replacing its earlier report about that model.
+
+    The network need not have approved the task.
+    """
+    require_operator(caller, node)
+    services[ValidationService].record(task, node, report)
+
+
+@router.get("/tasks/{task}/validation", responses={409: {}})
+def get_validation(task: TaskInPath, services: ServicesDep, model: ModelInQuery = None) -> Validation:
+    """Get a model's metrics on the networks' test patients, and its recalibration."""
+    with services.database.read() as unit:
+        return require_validation(unit, task, model)
 
 
 @router.post("/tasks/{task}/rounds/{round_number}/evaluations", status_code=HTTPStatus.CREATED)

@@ -70,7 +70,7 @@ def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelRespons
         ConflictError: A model is voided or forged.
     """
     states = sorted(
-        (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
+        (require_model(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
     )
     return _model_views(unit, states)
 
@@ -104,26 +104,27 @@ def build_model_card(
         UnprocessableError: The task spec is not stored.
     """
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
-    state = _final_round(unit, digest, task)
+    state = require_model(unit, digest, task)
     terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
     spec = load_spec(artifacts, terms.spec_digest)
     history, results = evaluations.list_for_card(state.task, state.round, digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
+    (model,) = _model_views(
+        unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
+    )
     limits: dict[CardLimitation, bool] = {
+        "recalibrated": model.validation is not None and model.validation.is_recalibrated,
         "reports_unchecked": True,
         "evaluated_by_admin": bool(results),
         "no_clinical_validation": True,
         "aggregates_unchecked": bool(unit[AggregateRepository].list_unchecked(ancestors)),
         "no_differential_privacy": spec.privacy is None,
         "reports_missing": any(each.rounds_accepted and each.report is None for each in networks),
-        "not_evaluated": not results,
-        "no_results_by_stratum": bool(results) and not any(each.strata for each in results),
+        "not_validated": model.validation is None,
     }
     return ModelCardResponse(
-        model=_model_views(
-            unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
-        )[0],
+        model=model,
         spec_digest=terms.spec_digest,
         kind=spec.data.kind,
         base_model=str(spec.base_model.source),
@@ -163,7 +164,13 @@ def build_model_card(
     )
 
 
-def _final_round(unit: UnitOfWork, digest: str, task: int | None = None) -> RoundState:
+def require_model(unit: UnitOfWork, digest: str, task: int | None = None) -> RoundState:
+    """Return the final round that produced a model, in `task` if given.
+
+    Raises:
+        NotFoundError: There is none.
+        ConflictError: The model is voided or forged.
+    """
     found = [
         each for each in unit[ProjectionRepository].find_final_rounds(digest) if task in (None, each.task)
     ]
@@ -215,6 +222,7 @@ def _model_views(
         evaluations = unit[EvaluationRepository].largest_by_digest(
             {state.aggregate_digest or "" for state in states}
         )
+    validations = unit[EvaluationRepository].load_validation_summaries(list(tasks))
     return [
         ModelResponse.from_source(
             state,
@@ -226,6 +234,7 @@ def _model_views(
                 NetworkResponse.from_source(each, node_name=names.get(each.node)) for each in state.accepted
             ],
             evaluation=evaluations.get(state.aggregate_digest or ""),
+            validation=validations.get((state.task, state.aggregate_digest or "")),
         )
         for state in states
     ]

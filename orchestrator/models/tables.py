@@ -1,11 +1,11 @@
-"""Database table for evaluations."""
+"""Database tables for evaluations and validations."""
 
 from typing import Any
 
-from sqlalchemy import JSON, Float, String
+from sqlalchemy import JSON, Float, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import DigestText, Record
+from collegium.database.base import Address, DigestText, Record
 
 
 class EvaluationRecord(Record):
@@ -25,3 +25,29 @@ class EvaluationRecord(Record):
     strata: Mapped[list[dict[str, Any]]] = mapped_column(JSON, deferred=True, default_factory=list)
     """`name`, `records` and `correct` of each stratum."""
     metrics: Mapped[list[dict[str, Any]]] = mapped_column(JSON, server_default="[]", default_factory=list)
+
+
+class ValidationReport(Record):
+    """A network's latest `NetworkValidation` of a model, as JSON."""
+
+    __tablename__ = "validation_reports"
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    model_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    report_digest: Mapped[str] = mapped_column(DigestText)
+    report: Mapped[str] = mapped_column(Text)
+
+
+class ValidationRecord(Record):
+    """The `Validation` that a model's reports add up to, as JSON. It has addresses in place of names."""
+
+    __tablename__ = "validations"
+    is_state = False
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    model_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
+    report_digests: Mapped[dict[str, Any]]
+    """The combined reports, by node."""
+    summary: Mapped[dict[str, Any]]
+    result: Mapped[str] = mapped_column(Text)

@@ -11,7 +11,13 @@ from fastapi.security import HTTPBearer
 from starlette.types import Scope
 
 from collegium.web.audit_context import set_audit_caller
-from collegium.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
+from collegium.web.body_limits import (
+    ANONYMOUS_BODY_LIMIT_BYTES,
+    BODY_LIMIT_BYTES,
+    LARGE_BODY_LIMIT_BYTES,
+    LARGE_MAX_VALUES,
+    MAX_VALUES,
+)
 from collegium.web.connections import assign_to_account
 from collegium.web.errors import UnauthenticatedError
 from collegium.web.media_types import JsonRequest, JsonRoute
@@ -62,6 +68,7 @@ class AuthenticatedRoute(JsonRoute):
     """
 
     streams_body = False
+    limit_bytes, max_values = BODY_LIMIT_BYTES, MAX_VALUES
 
     def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
         # This only declares the token in OpenAPI; the handler checks it.
@@ -92,7 +99,7 @@ class AuthenticatedRoute(JsonRoute):
             permissions.require(principal, operation)
 
             async def work() -> Response:
-                if reads_body and (body := await request.body()):
+                if reads_body and (body := await request.body(self.limit_bytes, self.max_values)):
                     services[Throttle].check_body(principal, len(body))
                 once = services[IdempotencyService]
                 return await handle_idempotently(request, once, principal.key, operation, handle)
@@ -101,6 +108,12 @@ class AuthenticatedRoute(JsonRoute):
             return apply_etag(request, response)
 
         return handle_behind_token
+
+
+class LargeBodyRoute(AuthenticatedRoute):
+    """An authenticated route with a higher limit on its JSON body. The proxy must allow it too."""
+
+    limit_bytes, max_values = LARGE_BODY_LIMIT_BYTES, LARGE_MAX_VALUES
 
 
 class StreamingRoute(AuthenticatedRoute):

@@ -81,7 +81,7 @@ class HubDouble:
                 self.end_headers()
                 self.wfile.write(b"" if self.command == "HEAD" else response)
 
-            do_GET = do_HEAD = do_PUT = do_POST = handle_one  # noqa: N815 (the library's names)
+            do_GET = do_HEAD = do_PUT = do_POST = handle_one
 
             def log_message(self, *_: object) -> None:
                 """Suppress request logging."""

@@ -78,10 +78,11 @@ def verify_model(config: NodeConfig, hub: HttpHub, task: int, state: TaskView) -
         lineage.verify(files, files.spec(state.terms.spec_digest), state.parent_digest, state.rounds_closed)
 
 
-def download_model(hub: HttpHub, task: TaskView, folder: Path) -> tuple[Path, Path]:
+def download_model(hub: HttpHub, task: int, state: TaskView, folder: Path) -> tuple[Path, Path]:
     """Download a task's spec and latest adapter into a folder, and return the two files.
 
-    The folder also gets the adapter in PEFT's format, unless the task uses full fine-tuning.
+    The folder also gets the adapter in PEFT's format, unless the task uses full fine-tuning, and the model's
+    validation if the hub has one. That has no digest on chain.
 
     Raises:
         HubError: The hub is unreachable, or a file does not match its digest on chain.
@@ -89,9 +90,10 @@ def download_model(hub: HttpHub, task: TaskView, folder: Path) -> tuple[Path, Pa
     spec_file, adapter_file = folder / "task.json", folder / "adapter.safetensors"
     create_folders(folder)
     require_root_only(folder)
-    hub.download(task.terms.spec_digest, spec_file, MAX_SPEC_BYTES)
+    hub.download(state.terms.spec_digest, spec_file, MAX_SPEC_BYTES)
     spec = TaskSpec.parse(spec_file.read_bytes())
-    hub.download(task.parent_digest, adapter_file, spec.parent_manifest.file_bytes)
+    hub.download_validation(task, state.parent_digest, folder)
+    hub.download(state.parent_digest, adapter_file, spec.parent_manifest.file_bytes)
     export_for_peft(spec, adapter_file)
     return spec_file, adapter_file
 

@@ -166,12 +166,14 @@ def leave(open_member: MemberOptions) -> CommandResult:
 def fetch(
     task: TaskOption,
     out: Annotated[
-        Path, typer.Option(help="Output folder for task.json, adapter.safetensors and the PEFT files.")
+        Path,
+        typer.Option(help="Output folder for the spec, the adapter, its validation and the PEFT files."),
     ],
     config: ConfigOption = None,
 ) -> CommandResult:
     """Download a task's spec and latest adapter, verify them against the chain, and export it for PEFT."""
     from collegium.http.ca_bundle import load_ssl_context
+    from contracts.validation.results import VALIDATION_FILE
     from tier_global.cli.hub_link import connect_hub, download_model, verify_model
     from tier_global.cli.settings import settings_as_owner
     from tier_global.node.factory import connect_chain
@@ -185,16 +187,23 @@ def fetch(
     if state.parent_digest == state.terms.initial_adapter_digest:
         text = f"no round of task {task} is final yet ({state.rounds_played} played); try again later"
         raise ConflictError(text, "no_model")
-    spec, adapter = download_model(hub, state, out)
+    spec, adapter = download_model(hub, task, state, out)
+    is_validated = (out / VALIDATION_FILE).exists()
+    note = (
+        f"keep {VALIDATION_FILE} with the model: it has the metrics and any recalibration"
+        if is_validated
+        else "no network has validated this model yet; a later fetch may bring a recalibration"
+    )
     return CommandResult(
         {
             "task": str(spec),
             "adapter": str(adapter),
             "digest": state.parent_digest,
+            "is_validated": is_validated,
             "is_over": state.is_over,
         },
         f"{adapter} is the adapter of task {task} after {state.rounds_played} of {state.terms.rounds} rounds "
-        f"({state.parent_digest}); `collegium evaluate`, `predict`, `chat` and `export` take {out}",
+        f"({state.parent_digest}); `collegium evaluate`, `predict`, `chat` and `export` take {out}\n{note}",
     )
 
 

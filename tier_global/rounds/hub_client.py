@@ -146,6 +146,10 @@ class HttpHub(HttpStore):
             self.download(digest, file := Path(folder, digest), MAX_SPEC_BYTES)
             return file.read_bytes()
 
+    def download_validation(self, task: int, model: str, folder: Path) -> None:
+        """Save a model's validation in its folder, or remove an earlier one if the hub has none."""
+        self._api.download_validation(task, model, folder)
+
     def has_artifact(self, digest: str) -> bool:
         """Return whether the hub's store has the artifact, without downloading it."""
         try:

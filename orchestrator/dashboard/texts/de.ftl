@@ -545,13 +545,13 @@ checksum-hint = Zur Prüfung des Adapters muss <code>sha256sum</code> Folgendes 
 base-model-digest = Hash des Basismodells
 lineage = Herkunft
 limitation-reports_unchecked = Die Angaben der Verbünde zu ihren Daten sind nicht überprüft.
-limitation-evaluated_by_admin = Die Evaluierung stammt vom Administrator des Konsortiums.
-limitation-no_clinical_validation = Das Modell ist nicht klinisch validiert.
+limitation-evaluated_by_admin = Die Ergebnisse auf einem zentralen Testset stammen vom Administrator des Konsortiums.
+limitation-no_clinical_validation = Das Modell wurde nicht im klinischen Einsatz geprüft.
 limitation-aggregates_unchecked = Der Hub hat nicht jede Runde dieses Modells nachgerechnet. Lassen Sie es von einem Validator prüfen.
 limitation-no_differential_privacy = Die Aufgabe hat keine Differential Privacy; das Modell kann daher Datensätze preisgeben.
 limitation-reports_missing = Die Trainingsberichte einiger Verbünde sind nicht lesbar.
-limitation-not_evaluated = Das Modell wurde nicht evaluiert.
-limitation-no_results_by_stratum = Es liegen keine Ergebnisse nach Stratum vor.
+limitation-not_validated = Kein Verbund hat das Modell an seinen Testpersonen validiert.
+limitation-recalibrated = Der Adapter allein liefert falsch kalibrierte Risiken. Legen Sie <code>validation.json</code> daneben, damit Vorhersagen und Exporte die Rekalibrierung anwenden.
 
 ## models/compare.html
 

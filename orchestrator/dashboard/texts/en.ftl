@@ -545,13 +545,13 @@ checksum-hint = To verify the adapter, check that <code>sha256sum</code> prints:
 base-model-digest = Base model digest
 lineage = Lineage
 limitation-reports_unchecked = What networks report about their data is not verified.
-limitation-evaluated_by_admin = The evaluation was run by the consortium's administrator.
-limitation-no_clinical_validation = The model has not been clinically validated.
+limitation-evaluated_by_admin = The results on a pooled test set come from the consortium's administrator.
+limitation-no_clinical_validation = The model has not been tested in clinical use.
 limitation-aggregates_unchecked = The hub has not recomputed every round of this model. Have a validator check it.
 limitation-no_differential_privacy = The task has no differential privacy, so the model may reveal records.
 limitation-reports_missing = Some networks' training reports cannot be read.
-limitation-not_evaluated = The model has not been evaluated.
-limitation-no_results_by_stratum = There are no results by stratum.
+limitation-not_validated = No network has validated the model on its test patients.
+limitation-recalibrated = The adapter alone gives miscalibrated risks. Keep <code>validation.json</code> next to it, so that predictions and exports apply the recalibration.
 
 ## models/compare.html
 

@@ -97,6 +97,9 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_template_spec": ("admin", "operator"),
     "list_statistics": _ADMIN,
     "report_statistics": ("operator",),
+    # Validation. An operator reports for its own network, and reads the results of all.
+    "report_validation": ("operator",),
+    "get_validation": _USERS,
     # Governance actions. The signature authorises the call, so a member needs only an auditor's token.
     "get_council": _ALL,
     "list_actions": _ALL,

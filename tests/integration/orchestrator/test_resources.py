@@ -208,7 +208,7 @@ def test_model_card_shows_the_models_provenance(rig: Rig) -> None:
     earlier = rig.get(f"/v1/models/{first['digest']}")
     assert [step["round"] for step in earlier["lineage"]] == [0, 1]
     assert "reports_missing" in card["limits"]
-    assert set(earlier["limits"]) - set(card["limits"]) == {"no_results_by_stratum"}
+    assert "not_validated" in earlier["limits"]
     assert set(LIMITS) == set(get_args(CardLimitation))
 
 

@@ -59,7 +59,7 @@ class Server(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(BODY)
 
-    do_POST = do_GET  # noqa: N815 - http.server's name
+    do_POST = do_GET
 
     def handle(self) -> None:
         with suppress(OSError):

@@ -192,7 +192,7 @@ def test_doubly_compressed_response_is_never_decompressed(
             self.end_headers()
             self.wfile.write(bomb)
 
-        do_POST = do_GET  # noqa: N815 - http.server's name
+        do_POST = do_GET
 
         def log_message(self, *arguments: object) -> None:
             """Suppress logging."""

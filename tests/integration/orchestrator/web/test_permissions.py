@@ -125,6 +125,7 @@ def test_rows_that_must_never_change() -> None:
         "report_egress",
         "report_withdrawal",
         "report_statistics",
+        "report_validation",
     }
     for role in ROLES:
         assert permissions.list_operations(role) - permissions.list_operations("admin") == (

@@ -1,0 +1,92 @@
+"""Networks report a model's validation, and the hub serves the combined result."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from collegium.client.errors import HubRejectedError
+from contracts.validation.results import VALIDATION_FILE, Validation
+from contracts.validation.statistics import MAX_RISK_BINS, CohortStatistics, NetworkValidation, RiskBin
+from orchestrator.cli import models as commands
+from orchestrator.models.validation import REPORT_BURST
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS
+from tests.support.validation_reports import build_report
+
+OWN, OTHER = (network.address for network in NETWORKS[:2])
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    rig.start_task(rounds=2)
+    rig.play_round(1)
+    yield rig
+    rig.close()
+
+
+def draw(rig: Rig, seed: int = 0) -> NetworkValidation:
+    task = rig.get("/v1/tasks/1")
+    return build_report(task["spec_digest"], task["parent_digest"], seed, bias=1.5)
+
+
+@pytest.mark.both_databases
+def test_the_latest_reports_add_up_and_come_with_their_model(rig: Rig, tmp_path: Path) -> None:
+    client, folder = rig.make_node_client(OWN), tmp_path / "model"
+    assert client.validation(1) is None
+    for node, seed in ((OWN, 0), (OTHER, 1), (OWN, 2), (OWN, 2)):
+        rig.make_node_client(node).report_validation(node, 1, draw(rig, seed))
+    names = {each.node: each.name for each in client.nodes()}
+    expected = Validation.combine({names[OWN]: draw(rig, 2), names[OTHER]: draw(rig, 1)})
+    assert client.validation(1) == expected
+    assert "non_events" not in rig.auditor.get("/v1/tasks/1/validation").text
+    assert len(rig.get("/v1/audit?operation=report_validation")["items"]) == 3
+    assert "recalibrated" in rig.get(f"/v1/models/{expected.model_digest}")["limits"]
+    assert VALIDATION_FILE in client.model_card(expected.model_digest)
+    commands.download.__wrapped__(client, 1, folder)
+    assert Validation.model_validate_json((folder / VALIDATION_FILE).read_bytes()) == expected
+
+    rig.play_round(2)
+    assert (client.validation(1), client.validation(1, expected.model_digest)) == (None, expected)
+    commands.download.__wrapped__(client, 1, folder)
+    assert {each.name for each in folder.iterdir()} == {"task.json", "adapter.safetensors"}
+
+
+def test_wrong_and_too_frequent_reports_are_refused(rig: Rig) -> None:
+    client, report = rig.make_node_client(OWN), draw(rig)
+
+    def refuse(node: str = OWN, task: int = 1, **changes: str) -> str:
+        with pytest.raises(HubRejectedError) as refusal:
+            client.report_validation(node, task, report.model_copy(update=changes))
+        return refusal.value.code
+
+    assert refuse(OTHER) == "not_the_operator"
+    assert refuse(task_digest=report.model_digest) == "wrong_task"
+    assert refuse(task=2) == refuse(model_digest=report.task_digest) == "not_found"
+    assert client.validation(1) is None
+    path, body = f"/v1/nodes/{OWN}/validations/1", report.model_dump(mode="json")
+    assert "5003 values" in rig.operator(OWN).put(path, json=dict.fromkeys(range(5000))).text
+    statuses = [rig.operator(OWN).put(path, json=body).status_code for _ in range(REPORT_BURST + 1)]
+    assert statuses == [204] * REPORT_BURST + [429]
+
+
+def test_a_large_report_that_arrives_during_another_is_not_lost(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bins = [
+        RiskBin(log_odds=-at / 50, spread=0.01, events=100, non_events=900) for at in range(MAX_RISK_BINS)
+    ]
+    hospitals = {f"hospital-{number}": CohortStatistics(risks=bins) for number in range(100)}
+    large, client = draw(rig).model_copy(update={"hospitals": hospitals}), rig.make_node_client(OTHER)
+    combine = Validation.combine
+
+    def combine_slowly(reports: dict[str, NetworkValidation]) -> Validation:
+        if len(reports) == 1:
+            client.report_validation(OTHER, 1, large)
+        return combine(reports)
+
+    monkeypatch.setattr(Validation, "combine", combine_slowly)
+    rig.make_node_client(OWN).report_validation(OWN, 1, draw(rig))
+    assert {len(each.hospitals) for each in client.validation(1).networks.values()} == {2, 100}
