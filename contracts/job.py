@@ -1,4 +1,4 @@
-"""The description of a job: one training, evaluation or count at a network's hospitals.
+"""The description of a job: one training, vote, count or validation at a network's hospitals.
 
 A node writes it, and the network's server runs it. It names files by digest, so it means the same on both.
 """
@@ -16,10 +16,12 @@ from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
 
-JobKind = Literal["train", "evaluate", "statistics"]
+GrantedUse = Literal["train", "evaluate", "statistics"]
+"""What a hospital can approve a task for. `statistics` includes validation."""
+JobKind = Literal[GrantedUse, "validate"]
 OtherDestination = Literal["flock", "site_report"]
-"""`flock` is a FLock task's other participants. A `site_report` shows each hospital's losses by name."""
-Destination = Literal["consortium", OtherDestination]
+"""`flock` is a FLock task's other participants. A `site_report` names the hospital in a validation."""
+Destination = Literal["consortium", "flock"]
 JobFiles = Mapping[str, Path]
 """The local path of each of a job's `input_digests`."""
 
@@ -34,7 +36,7 @@ class Job(BaseModel):
     Attributes:
         kind: What the hospitals do with their records.
         spec: The task.
-        parent_digest: The adapter from which the round starts.
+        parent_digest: The adapter from which the round starts, or the model to validate.
         candidates: What to evaluate besides the parent, by name: an adapter's digest, or a recipe from
             which the hospitals compute the adapter.
         round_number: Position in the learning rate schedule; aborted rounds do not count.

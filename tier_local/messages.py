@@ -21,6 +21,7 @@ from contracts.job import Destination, Job, JobKind
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
+from contracts.validation.statistics import ValidationStatistics
 from tier_local.devices import DeviceType
 from tier_local.errors import (
     InnerRoundError,
@@ -186,6 +187,13 @@ class Statistics(_Request):
     type: Literal["statistics"] = "statistics"
 
 
+class Validate(_AdapterRequest):
+    """Asks for a model's results on the site's test patients."""
+
+    job_kinds = ("validate",)
+    type: Literal["validate"] = "validate"
+
+
 class Aggregate(_AdapterRequest):
     """Asks a swarm's aggregator for the average of the members' encrypted updates."""
 
@@ -214,7 +222,7 @@ class Unmask(_Request):
     signatures: Annotated[dict[SiteName, Hex], Field(max_length=100)]
 
 
-Request = Precheck | DryRun | Train | Evaluate | Statistics | Aggregate | Mask | Unmask
+Request = Precheck | DryRun | Train | Evaluate | Statistics | Validate | Aggregate | Mask | Unmask
 _REQUESTS: TypeAdapter[Request] = TypeAdapter(Annotated[Request, Field(discriminator="type")])
 
 
@@ -302,6 +310,14 @@ class StatisticsReply(_StrictModel):
     statistics: DatasetStatistics
 
 
+class ValidationReply(_StrictModel):
+    """The reply to `Validate`. `may_be_named` is the hospital's consent to a site report."""
+
+    type: Literal["validation"] = "validation"
+    statistics: ValidationStatistics
+    may_be_named: bool
+
+
 class MaskingKeyReply(_StrictModel):
     """With secure aggregation, the reply to `Train` and `Evaluate`. The site holds back its result."""
 
@@ -352,6 +368,7 @@ _Success = (
     | AverageReply
     | VoteReply
     | StatisticsReply
+    | ValidationReply
     | MaskingKeyReply
     | MaskedValuesReply
     | MaskSeedReply

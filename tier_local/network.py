@@ -52,6 +52,8 @@ class Site(BaseModel):
     """The folder for the hospital's egress log."""
     policy_digest: Digest | None = None
     """The policy digest that the network approves for this hospital. The policy file must match it."""
+    validates_only: bool = False
+    """Whether the hospital takes part only in validations, so that no round asks or waits for it."""
     log_trainer_output: bool = False
     """Whether the site's log gets a plugin's errors and its trainer's output, which may quote records."""
 
@@ -89,7 +91,7 @@ class Network(BaseModel):
     """The network's name."""
     sites: Annotated[tuple[Site, ...], Field(min_length=1, max_length=100)]
     """The hospitals. Each has a `name` and optionally a `policy_digest`, the policy that the network
-    approves on its behalf.
+    approves on its behalf. One with `validates_only = true` takes no part in rounds.
     """
     environment: Literal["simulator", "production"] = "simulator"
     """`production` runs rounds at the hospitals; `simulator` runs them in one process on this machine,
@@ -136,9 +138,9 @@ class Network(BaseModel):
 
     @model_validator(mode="after")
     def _validate_min_sites(self) -> Self:
-        if self.required_sites > len(self.sites):
+        if self.required_sites > len(self.training_sites):
             raise ValueError("min_sites: exceeds the number of sites")
-        if self.required_sites < len(self.sites) and self.reply_timeout_seconds is None:
+        if self.required_sites < len(self.training_sites) and self.reply_timeout_seconds is None:
             raise ValueError("reply_timeout_seconds: required if min_sites is less than the number of sites")
         return self
 
@@ -156,9 +158,22 @@ class Network(BaseModel):
         return self
 
     @property
+    def training_sites(self) -> tuple[Site, ...]:
+        """The hospitals that take part in rounds."""
+        return tuple(site for site in self.sites if not site.validates_only)
+
+    def select_training_sites(self) -> Self:
+        """Return a copy with only the `training_sites`. Raises `InvalidInputError` if there is none."""
+        if not self.training_sites:
+            raise InvalidInputError(
+                f"all hospitals of {self.name} only validate: see `collegium node validate`"
+            )
+        return self.model_copy(update={"sites": self.training_sites})
+
+    @property
     def required_sites(self) -> int:
         """The number of sites that must reply for a job to succeed: `min_sites`, or else all of them."""
-        return len(self.sites) if self.min_sites is None else self.min_sites
+        return len(self.training_sites) if self.min_sites is None else self.min_sites
 
     def build_roster(self, deadline_unix_s: float) -> Roster:
         """Return whom the server asks, and for how long, in a job that starts now and has this deadline."""

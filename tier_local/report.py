@@ -1,7 +1,6 @@
 """The files that an inner job writes: its report and its progress.
 
-Reports describe the whole network. Only a `CrossSiteReport`, to which each hospital must consent, has
-per-hospital metrics.
+Reports describe the whole network, and no single hospital.
 """
 
 from enum import StrEnum
@@ -32,21 +31,14 @@ Loss = Annotated[float, Field(allow_inf_nan=False)] | None
 """Loss in nats per record; null if it is not finite or no stratum has enough records."""
 
 
-class _Report(BaseModel):
+class RoundReport(BaseModel):
+    """Base class of the training and evaluation reports."""
+
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     task_digest: Digest
     network: str
     seconds: float
-
-    def write(self, folder: Path) -> None:
-        """Write ``report.json`` into ``folder``."""
-        atomic_write(folder / REPORT_FILE, (self.model_dump_json(indent=2) + "\n").encode())
-
-
-class RoundReport(_Report):
-    """Base class of the training and evaluation reports."""
-
     parent_digest: Digest
     sites: int
     """Number of sites whose replies were aggregated."""
@@ -55,6 +47,10 @@ class RoundReport(_Report):
     """Their training or held-out records."""
     traffic: Traffic = Traffic()
     """Bytes of the files that the network's server sent to its sites and received from them."""
+
+    def write(self, folder: Path) -> None:
+        """Write ``report.json`` into ``folder``."""
+        atomic_write(folder / REPORT_FILE, (self.model_dump_json(indent=2) + "\n").encode())
 
 
 class TrainReport(RoundReport):
@@ -103,26 +99,6 @@ class EvaluateReport(RoundReport):
     """The loss of `parent` and of every candidate."""
     strata: int
     """Number of strata with sums of their own and enough records. A classification task has none."""
-
-
-class SiteLosses(BaseModel):
-    """One row of a cross-site evaluation: each model's loss on a site's records, or why there is none."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    records: int = 0
-    losses_nats: dict[str, Loss] = {}
-    left_out: ExclusionReason | None = None
-    rule: str | None = None
-    """The rule under which the site's policy refused."""
-
-
-class CrossSiteReport(_Report):
-    """The report of a cross-site evaluation: the site × model matrix of held-out losses."""
-
-    kind: Literal["cross_site"] = "cross_site"
-    models: dict[str, Digest]
-    sites: dict[SiteName, SiteLosses]
 
 
 class Stage(StrEnum):

@@ -66,7 +66,6 @@ class Feature(Enum):
     FLASH_ATTENTION = "flash_attention_2", "attn_implementation"
     # Of a network's job.
     FEW_SITES = f"fewer than {MIN_MASKING_SITES} sites", ""
-    SITE_REPORT = "a site report", ""
 
 
 @dataclass(frozen=True)
@@ -96,7 +95,6 @@ CONFLICTS = (
     # Inside a network
     Conflict((_F.MASKING, _F.PEER_WORKFLOW), "it hides updates in the sum that the server computes"),
     Conflict((_F.MASKING, _F.FEW_SITES), "each of two sites could subtract its own update from the sum"),
-    Conflict((_F.MASKING, _F.SITE_REPORT), "the report would show each site's result"),
     Conflict((_F.GRADIENT_AVERAGING, _F.PLUGIN_TRAINER), "only the built-in trainer returns gradients"),
     Conflict((_F.GRADIENT_AVERAGING, _F.PEER_WORKFLOW), "the network's server runs the optimiser"),
     Conflict((_F.GRADIENT_AVERAGING, _F.INNER_ROUNDS), "it averages at every step already"),

@@ -376,6 +376,11 @@ def get_strata(data: Data) -> tuple[str, ...]:
     return data.strata if isinstance(data, ChatData) and data.strata else ("all",)
 
 
+def predicts_risk(data: Data) -> bool:
+    """Return whether a task has two labels, so that its model gives the risk of the second."""
+    return len(data.labels or ()) == 2
+
+
 def get_label_shares(data: Data) -> tuple[float, ...] | None:
     """Return the frequencies of the labels for which the shared model predicts; None if none are stated."""
     if not data.labels or (weights := data.stratum_weights) == "examples":

@@ -86,12 +86,14 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
 
 
 def recommend_budget(given: Settings, rounds: int) -> dict[str, Any]:
-    """Return δ, and the numbers of steps, votes and statistics that a private task's noise must cover."""
+    """Return δ, and the numbers of steps and jobs that a private task's noise must cover."""
     return {
         "delta": DEFAULT_DELTA,
         "max_steps": _get_number(given, "training.steps", 1) * rounds,
         "max_votes": _VOTES_PER_ROUND * rounds,
         "max_statistics": 2,
+        # Noise that the author has fixed may not cover any.
+        "max_validations": 0 if get_setting(given, "privacy.vote_noise_multiplier") else 2,
     }
 
 

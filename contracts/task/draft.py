@@ -195,7 +195,7 @@ class Draft(BaseModel):
         if spec.privacy is None or not (missing := _list_noise_keys(self.expand()) - {*settings["privacy"]}):
             return self
         privacy = calibrate(spec.privacy)
-        changes: dict[str, Any] = {"privacy": privacy.model_dump(include=missing)}
+        changes: dict[str, Any] = {"privacy": privacy.model_dump(include={*missing, "max_validations"})}
         if self.hospital_size and "vote_noise_multiplier" in missing:
             tolerance = {**self._recommend(), **settings}.get("tolerance", DEFAULT_TOLERANCE_MICRONATS / 1e6)
             margin = estimate_score_margin(privacy, self.hospital_size)

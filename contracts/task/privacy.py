@@ -1,5 +1,6 @@
 """The ``privacy`` section: a task's differential privacy guarantee, and the noise that achieves it."""
 
+import math
 from operator import not_
 from typing import Annotated, Literal
 
@@ -18,7 +19,7 @@ NoiseMultiplier = Annotated[float, Field(ge=MIN_NOISE, le=MAX_NOISE)]
 
 
 class DifferentialPrivacy(SpecModel):
-    """DP-SGD (arXiv:1607.00133) for training, and the Gaussian mechanism for votes and statistics.
+    """DP-SGD (arXiv:1607.00133) for training, and the Gaussian mechanism for all other results.
 
     The clip norm is ``training.max_grad_norm``. Each hospital recomputes ε from these settings, and refuses a
     task that would exceed ``epsilon``. A noise multiplier is a standard deviation divided by the sensitivity.
@@ -36,6 +37,7 @@ class DifferentialPrivacy(SpecModel):
         vote_clip_nats: Limit on each of a patient's loss differences to the parent.
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.
+        max_validations: The validation jobs that a hospital takes part in.
         label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
             per task. Required if the task states a mix of labels.
         calibrated: Keep the probabilities of a classifier without a base model right (ADR 0108). It starts at
@@ -56,5 +58,16 @@ class DifferentialPrivacy(SpecModel):
     vote_clip_nats: Annotated[float, Field(ge=0.001, le=8)] = 1.0
     statistics_noise_multiplier: NoiseMultiplier
     max_statistics: Annotated[int, Field(ge=0, le=100)]
+    max_validations: Annotated[int, Field(ge=0, le=100)] = Field(0, exclude_if=not_)
     label_noise_multiplier: NoiseMultiplier | None = Field(None, exclude_if=not_)
     calibrated: bool = Field(False, exclude_if=not_)
+
+    @property
+    def validation_noise_multiplier(self) -> float:
+        """The noise of a validation's test results, at which test patients spend as much as held-out ones.
+
+        Those take part in every vote and validation. Without sampling, n releases cost as much as one with
+        1/√n of their noise (arXiv:1905.02383).
+        """
+        share = self.max_validations / (self.max_votes + self.max_validations)
+        return self.vote_noise_multiplier * math.sqrt(share)

@@ -172,6 +172,11 @@ class TaskSpec(SpecModel):
         }
 
     @property
+    def can_validate(self) -> bool:
+        """Whether the task's privacy budget, if it has one, pays for a validation."""
+        return self.privacy is None or self.privacy.max_validations > 0
+
+    @property
     def max_rounds(self) -> int | None:
         """The rounds of training that the privacy budget pays for; None without differential privacy."""
         return None if self.privacy is None else self.privacy.max_steps // self.training.steps

@@ -55,7 +55,11 @@ class CohortResult(ResponseModel):
         return cls(
             patients=patients,
             records=records,
-            metrics=table.compute_metrics(),
+            metrics={
+                **table.compute_metrics(),
+                "accuracy": table.compute_accuracy(),
+                "loss_nats": table.compute_loss(),
+            },
             events=round(table.events),
             baselines=table.compute_baselines(),
             curves=table.compute_curves() if curves else None,

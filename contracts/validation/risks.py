@@ -165,6 +165,16 @@ class RiskTable:
             "mean_risk": Estimate.from_proportion(*self._average(risks_CQ, risks_CQ)),
         }
 
+    def compute_accuracy(self) -> Estimate:
+        """Return the accuracy of predicting the event for risks above one half."""
+        flagged_CQ = np.where(self.log_odds_CQ > 0, 1.0, 0.0)
+        return Estimate.from_proportion(*self._average(flagged_CQ, 1 - flagged_CQ), trials=self.records)
+
+    def compute_loss(self) -> Estimate:
+        """Return the cross-entropy in nats."""
+        losses = np.logaddexp(0, -self.log_odds_CQ), np.logaddexp(0, self.log_odds_CQ)
+        return Estimate.from_normal(*self._average(*losses))
+
     def compute_baselines(self) -> dict[str, float]:
         """Return the metrics of giving every patient the prevalence as their risk."""
         prevalence = self.events / self.records

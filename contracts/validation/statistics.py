@@ -24,7 +24,8 @@ MetricName = Annotated[str, Field(pattern=r"^[a-z][a-z0-9_]{0,39}$")]
 Absence = Literal["no reply", "failed", "refused"]
 """Why a hospital is missing from a validation."""
 
-_T, _Total = TypeVar("_T"), TypeVar("_Total")
+_T = TypeVar("_T")
+_Total = TypeVar("_Total")
 _Count = Annotated[StrictInteger, Field(gt=-(1 << 40), lt=1 << 40)]
 _Sites = Annotated[StrictInteger, Field(ge=0, le=10_000)]
 _Sum = Annotated[float, Field(gt=-1e100, lt=1e100)]
@@ -97,7 +98,7 @@ class CohortStatistics(_Report):
         return max(1.0, self.records / max(1, self.patients))
 
 
-_Groups = Annotated[dict[_Text, CohortStatistics], Field(max_length=50), _CLOSED]
+_Groups = Annotated[dict[_Text, CohortStatistics], Field(max_length=1000), _CLOSED]
 
 
 class ValidationStatistics(_Report):

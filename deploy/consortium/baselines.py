@@ -52,7 +52,7 @@ class Baselines:
 
     def train_central(self) -> Buffer:
         """Train on the records of all hospitals, with the settings that do best on their held-out records."""
-        networks = self._consortium.networks
+        networks = self._consortium.training_folders
         share = min(1, self._terms.proposers / len(networks))
         return self._train(CENTRAL, networks, partial(self.trainer.tune, share=share))
 
@@ -62,7 +62,7 @@ class Baselines:
         return SiteExamples(*(self._kind.encode(each).examples for each in records))
 
     def _train(self, name: str, networks: Iterable[str], train: Callable[..., Tensors]) -> Buffer:
-        folders = [folder for each in networks for folder in self._consortium.data_folders[each].values()]
+        folders = [folder for each in networks for folder in self._consortium.training_folders[each].values()]
         tensors = train(
             self._consortium.read_initial_adapter().adapter,
             list(map(self.read_examples, folders)),

@@ -28,6 +28,10 @@ def simulate(
     out: Annotated[Path | None, typer.Option(help="New folder for the run. Default: run, run-2, …")] = None,
     rounds: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
     seed: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
+    external: Annotated[
+        list[Path] | None, typer.Option(help="Data file of hospitals that only validate. Repeatable.")
+    ] = None,
+    validate: Annotated[bool, typer.Option(help="Evaluate on every hospital's test patients.")] = True,
     baselines: Annotated[
         bool, typer.Option("--baselines", help="Also train each network alone, and centrally.")
     ] = False,
@@ -97,6 +101,8 @@ def simulate(
         alpha=alpha,
         rounds=rounds,
         seed=seed,
+        external=external or None,
+        validate=validate,
         baselines=baselines,
         personalize=personalize,
         terms=parse_term_assignments(term or ()),
@@ -113,10 +119,12 @@ def simulate(
         "proposal_bytes": get_proposal_format(run.spec).file_bytes,
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
         "relaxed_rules": run.relaxed_rules,
+        "validation": run.validation and run.validation.model_dump(mode="json"),
         "hospitals": {name: json.loads(each.model_dump_json()) for name, each in comparisons.items()},
     }
     cache = "" if model_cache == DEFAULT_CACHE else f" --model-cache {model_cache}"
     lines = [
+        *([f"{run.validation}\n"] if run.validation else []),
         *(f"{name}\n{each}\n" for name, each in comparisons.items()),
         *(f"relaxed: {rule}" for rule in run.relaxed_rules),
         f"a proposal has {report['proposal_bytes']:,} bytes",

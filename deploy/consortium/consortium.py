@@ -1,7 +1,7 @@
 """A task and the hospitals that take part in it. `in_process` and `deployed` play its rounds."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
@@ -20,6 +20,7 @@ from tier_local.network import Network
 from tier_local.site.policy.schema import Policy, read_policy
 from tier_local.site.simulated import (
     DEFAULT_APPROVAL,
+    VALIDATION_USES,
     ApprovalOptions,
     create_simulated_hospital,
     describe_simulated_consent,
@@ -87,31 +88,49 @@ class Consortium:
         threads: int = 1,
         policy: Mapping[str, object] | None = None,
         approval: ApprovalOptions = DEFAULT_APPROVAL,
+        external: Collection[Path] = (),
     ) -> Self:
         """Give every hospital the default policy with the changes in `policy`, and approve the task there.
 
         The grant is the default of `hospital approve`, but for `approval`, and covers the terms' rounds.
         Hospitals also opt in to what the task needs, such as sharing gradients, and `min_seats` falls to the
-        number of networks. `list_relaxed_rules` reports those two.
+        number of networks. `list_relaxed_rules` reports those two. A hospital whose folder is in `external`
+        only validates.
 
         Raises:
             InnerRoundError: The changed policy is invalid.
         """
         networks, approval = {}, replace(approval, min_rounds=max(approval.min_rounds, task.terms.rounds))
+        validating = replace(approval, uses=VALIDATION_USES)
         for name, folders in data_folders.items():
-            changes = {**find_opt_ins(task.spec, list(folders)), **(policy or {})}
+            trainers = [site for site, folder in folders.items() if folder not in external]
             sites = tuple(
                 create_simulated_hospital(
-                    layout.network(name) / site, site, folder, task.spec, changes, approval
+                    layout.network(name) / site,
+                    site,
+                    folder,
+                    task.spec,
+                    {**(find_opt_ins(task.spec, trainers) if site in trainers else {}), **(policy or {})},
+                    approval if site in trainers else validating,
                 )
                 for site, folder in folders.items()
             )
             networks[name] = Network(
                 name=name, sites=sites, model_cache=model_cache, threads_per_site=threads
             )
-        seats = min(task.terms.min_seats, max(MIN_NETWORKS, len(networks)))
+        count = sum(bool(each.training_sites) for each in networks.values())
+        seats = min(task.terms.min_seats, max(MIN_NETWORKS, count))
         task = replace(task, terms=task.terms.model_copy(update={"min_seats": seats}))
         return cls(task, data_folders, networks, layout, model_cache, threads)
+
+    @property
+    def training_folders(self) -> DataFolders:
+        """The records of the networks and hospitals that take part in rounds."""
+        return {
+            name: {site.name: self.data_folders[name][site.name] for site in network.training_sites}
+            for name, network in self.networks.items()
+            if network.training_sites
+        }
 
     def read_initial_adapter(self) -> Parent:
         """Read the parent of the first round."""
@@ -131,7 +150,7 @@ class Consortium:
 
     def list_relaxed_rules(self) -> list[str]:
         """Describe where the terms or any hospital's policy file are weaker than the defaults."""
-        rules = list_relaxed_terms(self.task.spec, self.task.terms, len(self.networks))
+        rules = list_relaxed_terms(self.task.spec, self.task.terms, len(self.training_folders))
         for name in self.networks:
             for policy in self.read_policies(name).values():
                 rules += list_relaxed_policy(policy)
@@ -145,16 +164,16 @@ class Consortium:
         """
         rule = self.task.spec.aggregation
         needed = max(MIN_NETWORKS, rule.min_contributions)
-        if (proposers := min(self.task.terms.proposers, len(self.networks))) < needed:
+        if (proposers := min(self.task.terms.proposers, len(self.training_folders))) < needed:
             raise InvalidInputError(
                 f"the rule {rule.rule} needs {needed} proposing networks, not {proposers}"
             )
-        for name in self.networks:
+        for name in self.training_folders:
             self._require_vote(name)
 
     def require_test_records(self) -> None:
         """Raise `InvalidInputError` unless every hospital has test records on which to compare its models."""
-        for network, folders in self.data_folders.items():
+        for network, folders in self.training_folders.items():
             for site, folder in folders.items():
                 try:
                     read_records(folder / TEST_FILE, self.task.spec.data)
@@ -165,8 +184,8 @@ class Consortium:
 
     def _require_vote(self, network: str) -> None:
         spec, strata = self.task.spec, Counter[int]()
-        for site, policy in self.read_policies(network).items():
-            folder = self.data_folders[network][site]
+        for site, folder in self.training_folders[network].items():
+            policy = read_policy(self.layout.policy_file(network, site))
             read_records(folder / TRAINING_FILE, spec.data)
             heldout = read_records(folder / HELDOUT_FILE, spec.data)
             patients = {record.patient or record.identity for record in heldout}

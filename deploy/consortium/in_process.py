@@ -19,10 +19,11 @@ from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol import settlement
 from contracts.protocol.improvement import compute_improvement
 from contracts.protocol.phase import Phase
-from contracts.protocol.terms import Terms
+from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, read_parent
+from contracts.validation.results import Validation
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
@@ -46,7 +47,7 @@ class InProcessConsortium:
         progress: Called with a label, and the numbers of finished and of all units of work.
 
     Attributes:
-        backends: The inner tier of each network that takes part, by name.
+        backends: The inner tier of each network that takes part in rounds, by name.
     """
 
     def __init__(
@@ -60,10 +61,10 @@ class InProcessConsortium:
         self._current_network = ""
         self._runner = InProcessRunner(
             lambda kind, done, total: progress(
-                f"{self._current_network}: {JOB_KIND_LABELS[kind]}", done, total
+                f"{self._current_network}: {JOB_KIND_LABELS.get(kind, 'validating')}", done, total
             )
         )
-        self.backends: dict[str, LocalTierBackend] = {}
+        self._all_backends: dict[str, LocalTierBackend] = {}
         for name, network in consortium.networks.items():
             write_json(
                 file := consortium.layout.network(name) / "network.json", network.model_dump(mode="json")
@@ -73,7 +74,8 @@ class InProcessConsortium:
                 if name in self._misbehaving
                 else LocalTierBackend
             )
-            self.backends[name] = backend(file, self._runner)
+            self._all_backends[name] = backend(file, self._runner)
+        self.backends = {name: self._all_backends[name] for name in consortium.training_folders}
 
     def play(self) -> Iterator[RoundResult]:
         """Yield each round's result, until the last round or until the task's early stopping rule applies."""
@@ -101,6 +103,25 @@ class InProcessConsortium:
                 return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
             except InnerJobError as error:
                 raise self._add_site_log(error) from error
+
+    def validate(self, model: Parent) -> Validation:
+        """Validate a model in every network. Raises `InnerRoundError` if no hospital of one does."""
+        reports = {}
+        with tempfile.TemporaryDirectory() as folder:
+            (file := Path(folder, "model")).write_bytes(model.data)
+            for name, backend in self._all_backends.items():
+                self._current_network, deadline_unix_s = name, time.time() + DAY_S
+                job = Job(
+                    kind="validate",
+                    spec=self._spec,
+                    parent_digest=model.digest,
+                    deadline_unix_s=deadline_unix_s,
+                )
+                try:
+                    reports[name] = backend.validate(job, {model.digest: file}, Path(folder, "out"))
+                except InnerJobError as error:
+                    raise self._add_site_log(error) from error
+        return Validation.combine(reports)
 
     def close(self) -> None:
         """Free the model."""

@@ -52,7 +52,7 @@ class RunLayout:
         self.data = folder / "data"
         """The folder of the hospitals' records and the test set."""
         self.test_records = self.data / "test.jsonl"
-        """The JSONL file of the test set, which no hospital holds."""
+        """The JSONL file of the test set, on which no hospital trains or votes."""
         self.task = folder / "task"
         """The folder of the task's spec, terms and initial adapter."""
         self.result = folder / "adapter"

@@ -2,11 +2,12 @@
 
 import os
 import shutil
-from collections.abc import Collection, Generator, Mapping
-from contextlib import ExitStack, closing
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from collegium.cli.output import print_status, progress_bars
 from contracts.task.parent import Parent
@@ -24,9 +25,14 @@ from tier_local.files import make_output_folder
 from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.runners.in_process import build_site_file
 from tier_local.site.simulated import ApprovalOptions
+from tier_local.tasks.check import CheckResult
 from tier_local.tasks.task import Task
 
+if TYPE_CHECKING:
+    from deploy.consortium.deployed.consortium import DeployedConsortium
+
 _MAX_THREADS = 256
+_EXTERNAL = "external"
 
 
 def simulate(
@@ -41,6 +47,8 @@ def simulate(
     alpha: float | None = None,
     rounds: int | None = None,
     seed: int | None = None,
+    external: DataSource | None = None,
+    validate: bool = True,
     baselines: bool | Collection[str] = False,
     personalize: bool = False,
     terms: Mapping[str, object] | None = None,
@@ -75,6 +83,9 @@ def simulate(
             of a label goes to one network; at 10 the shares are similar.
         rounds: Replaces the task's number of rounds.
         seed: Replaces the task's seed, which also seeds the partition.
+        external: The records of further hospitals that only validate. The same columns name them and their
+            networks; without any, they are one hospital.
+        validate: Evaluate the final model on every hospital's test patients. `Run.validation` has the result.
         baselines: Also train centrally, and each network alone; or only the networks with these names.
         personalize: Let each hospital fine-tune the final model, and compare it with training alone on its
             own test patients. `Run.hospitals` has the results.
@@ -91,6 +102,12 @@ def simulate(
     """
     task = _apply_overrides(task, rounds, seed, terms)
     partitioner = Partitioner(networks, hospitals, skew, alpha, task.spec.training.seed)
+    if validate and not (validate := task.spec.can_validate):
+        print_status("the model will not be validated, because privacy.max_validations is 0")
+    if external is not None and not validate:
+        raise InvalidInputError(
+            "external hospitals only validate, but `validate` or the task's budget forbids that"
+        )
     if threads is not None and not 1 <= threads <= _MAX_THREADS:
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
     threads = threads or (1 if deployed else min(_MAX_THREADS, len(os.sched_getaffinity(0))))
@@ -101,10 +118,23 @@ def simulate(
         alone = list(folders if baselines is True else baselines or ())
         if unknown := {*alone, *malicious} - folders.keys():
             raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(folders)}")
+        validating: list[Path] = []
+        if external is not None:
+            site_column = site_column or task.columns.get("site")
+            folders, validating = _add_external(
+                task, external, site_column, network_column, folders, layout.data
+            )
         built, cache = task.build(layout.task), task.model_cache.resolve()
         approval = ApprovalOptions(accepts_initial_adapter=task.has_outside_start)
         consortium = Consortium.create(
-            built, folders, layout, cache, threads=threads, policy=policy, approval=approval
+            built,
+            folders,
+            layout,
+            cache,
+            threads=threads,
+            policy=policy,
+            approval=approval,
+            external=validating,
         )
         consortium.require_playable()
         if personalize:
@@ -116,12 +146,14 @@ def simulate(
         on_error.pop_all()
     print_status(consortium.describe_consent())
     try:
-        with closing(_play(consortium, malicious, deployed=deployed)) as results:
-            for result in results:
+        with _start(consortium, malicious, deployed=deployed) as running:
+            for result in running.play():
                 save_round(run, result)
                 print_status(str(run.rounds[-1]))
-        if len(run.rounds) < built.terms.rounds:
-            print_status("stopped early: the validation loss no longer improved enough")
+            if len(run.rounds) < built.terms.rounds:
+                print_status("stopped early: the validation loss no longer improved enough")
+            if validate and result.model.digest != built.spec.initial_adapter_digest:
+                run.add_validation(running.validate(result.model))
         if baselines:
             add_baselines(run, consortium, alone)
         if personalize:
@@ -177,6 +209,19 @@ def _place_records(
         )
     if task.spec.training.secure_aggregation and not (site_column or partitioner.hospitals):
         partitioner = replace(partitioner, hospitals=MIN_MASKING_SITES)
+    checked, sites, networks = _check_rows(task, data, site_column, network_column)
+    partition = partitioner.assign(checked.strata, checked.patients, sites, networks)
+    sizes = (
+        f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
+    )
+    print_status(f"records: {', '.join(sizes)}")
+    return write_partition(checked, partition, folder, is_private=task.spec.privacy is not None)
+
+
+def _check_rows(
+    task: Task, data: DataSource, site_column: str | None, network_column: str | None
+) -> tuple[CheckResult, Sequence[str], Sequence[str]]:
+    """Return the usable rows, and each one's site and network where a column names them."""
     columns = [each for each in (site_column, network_column) if each]
     by_column = {each: task.check(data, columns={"site": each}) for each in columns}
     checked, *others = list(by_column.values()) or [task.check(data)]
@@ -187,25 +232,46 @@ def _place_records(
             f"only {len(checked.lines):,} rows are usable; `collegium check` shows what the others lack"
         )
     sites, networks = (by_column[each].sites if each else () for each in (site_column, network_column))
-    partition = partitioner.assign(checked.strata, checked.patients, sites, networks)
-    sizes = (
-        f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
+    return checked, sites, networks
+
+
+def _add_external(
+    task: Task,
+    data: DataSource,
+    site_column: str | None,
+    network_column: str | None,
+    training: DataFolders,
+    folder: Path,
+) -> tuple[DataFolders, list[Path]]:
+    """Write the records of the hospitals that only validate; return all folders, and theirs."""
+    checked, sites, networks = _check_rows(task, data, site_column, network_column)
+    partition = Partitioner().assign(
+        checked.strata, checked.patients, sites or [_EXTERNAL] * len(checked.lines), networks
     )
-    print_status(f"records: {', '.join(sizes)}")
-    return write_partition(checked, partition, folder, is_private=task.spec.privacy is not None)
+    written = write_partition(
+        checked, partition, folder / f".{_EXTERNAL}", is_private=bool(task.spec.privacy)
+    )
+    merged = {name: dict(each) for name, each in training.items()}
+    for name, hospitals in written.items():
+        own = merged.setdefault(name, {})
+        own |= {f"{site}-{_EXTERNAL}" if site in own else site: path for site, path in hospitals.items()}
+    return merged, [path for each in written.values() for path in each.values()]
 
 
-def _play(consortium: Consortium, malicious: Collection[str], *, deployed: bool) -> Generator[RoundResult]:
+@contextmanager
+def _start(
+    consortium: Consortium, malicious: Collection[str], *, deployed: bool
+) -> Iterator["InProcessConsortium | DeployedConsortium"]:
     backends = dict.fromkeys(malicious, POISONING_BACKEND)
     if deployed:
         # Imported here because it needs the libraries of the hub and the nodes.
         from deploy.consortium.deployed.consortium import deploy_consortium
 
         with deploy_consortium(consortium, backends) as running:
-            yield from running.play()
+            yield running
     else:
         with progress_bars() as update, closing(InProcessConsortium(consortium, backends, update)) as local:
-            yield from local.play()
+            yield local
 
 
 def save_round(run: Run, result: RoundResult) -> None:
@@ -244,7 +310,7 @@ def add_hospital_runs(
     initial = consortium.read_initial_adapter().adapter
     task = FinishedTask(run.spec, shared, consortium.task.terms.rounds, initial, columns, run.relaxed_rules)
     for name, network in consortium.networks.items():
-        for site in network.sites:
+        for site in network.training_sites:
             folder = run.folder / HOSPITALS_FOLDER / name / site.name
             with progress_bars() as update:
                 personalize(

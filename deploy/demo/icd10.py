@@ -6,7 +6,7 @@ the later chapters (injuries, external causes, health service contacts) are left
 
 Only leaf codes with descriptions of at most 50 characters are used. SmolLM2's tokenizer turns these into 8
 tokens on average and 20 at most, so a CPU trains in minutes. Codes are sampled without replacement, so no two
-hospitals share one, and no hospital has a test code. The split is not IID: most of a network's records come
+hospitals share one, and none trains on a test code. The split is not IID: most of a network's records come
 from the four or five letters of its specialty.
 
 Output: ``test.jsonl`` and ``NETWORK/hospital-N/{train,heldout}.jsonl``, with lines ``{"text", "label"}``.

@@ -13,6 +13,7 @@ from rich.text import Text
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
+from contracts.validation.results import Validation
 from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
 from deploy.consortium.layout import RunLayout, write_json
 from deploy.demo.evaluation import ROUND_PREFIX
@@ -71,6 +72,8 @@ class RunReport(_Model):
     """The terms and policy rules that were weaker than the defaults."""
     test_set: Evaluation
     """The base model, the model after each round, and any baselines."""
+    validation: Validation | None = None
+    """The final model on the same records, evaluated at the hospitals without pooling them."""
     rounds: tuple[RoundReport, ...]
     points: Mapping[str, int]
     """Thousandths of a point, by node address."""
@@ -153,6 +156,8 @@ def _read_round_journal(
 def print_report(report: RunReport, layout: RunLayout, console: Console) -> None:
     """Print the test results, the rounds and points, some predictions, the verification, and the files."""
     console.out(report.test_set.model_copy(update={"samples": ()}), end="\n\n")
+    if report.validation is not None and report.validation.overall.metrics:
+        console.out(f"The final model, validated at the hospitals:\n{report.validation}", end="\n\n")
     console.print(_round_table(report), _points_table(report))
     if report.test_set.samples:
         console.print(_sample_table(report.test_set))

@@ -31,7 +31,7 @@ from deploy.demo.evaluation import BackgroundEvaluator
 from deploy.demo.profile import Profile
 from deploy.demo.report import AuditReport, RunReport, build_round_report, plot_learning_curve
 from deploy.hub.proxy import find_nginx
-from tier_local.data.records import HELDOUT_FILE, count_lines
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, count_lines
 from tier_local.devices import count_gpus
 from tier_local.evaluation.results import FEDERATED, Evaluation
 from tier_local.hospital.operations import Hospital
@@ -42,6 +42,7 @@ from tier_local.run import Run
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.resources import within_free_memory
 from tier_local.site.simulated import ApprovalOptions
+from tier_local.tasks.check import write_lines
 from tier_local.tasks.task import Task
 
 MIN_RECORDS_FOR_GROUPS = 10
@@ -122,6 +123,9 @@ class DemoRun:
                 verification_error, audit = self._verify(task)
             with self._step("test_set", "Evaluating on the test set"):
                 test_set = evaluator.wait()
+            if spec.can_validate and run.rounds[-1].model_digest != spec.initial_adapter_digest:
+                with self._timed("validation"):
+                    run.add_validation(running.validate_task(task))
             if self.options.baselines:
                 with self._timed("baselines"):
                     test_set = self._add_baselines(running.consortium, run, evaluator)
@@ -144,6 +148,7 @@ class DemoRun:
             poisoned_network=poisoned,
             relaxed_rules=relaxed,
             test_set=test_set.model_copy(update={"relaxed_rules": relaxed}),
+            validation=run.validation,
             rounds=tuple(
                 build_round_report(each, running.nodes, poisoned, layout.coordinator_journal)
                 for each in rounds
@@ -227,6 +232,7 @@ class DemoRun:
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:
             policy["min_group_records"] = 1
+        _share_test_set(layout)
         found = find_hospitals(layout.data)
         folders = {name: found[name] for name in self.profile.networks}
         approval = ApprovalOptions(accepts_initial_adapter=draft.has_outside_start)
@@ -265,3 +271,13 @@ class DemoRun:
         except ConsortiumError as error:
             return str(error), None
         return None, audit
+
+
+def _share_test_set(layout: RunLayout) -> None:
+    """Make the test set the hospitals' test parts, so that both ways to evaluate use the same records."""
+    lines, files = (
+        layout.test_records.read_bytes().splitlines(True),
+        sorted(layout.data.glob(f"*/*/{HELDOUT_FILE}")),
+    )
+    for at, file in enumerate(files):
+        write_lines(file.parent, {TEST_FILE: lines[at :: len(files)]})

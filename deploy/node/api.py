@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 import fastapi
 from fastapi import Depends, Query, Response
 from fastapi.responses import FileResponse
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, StrictBool
 
 from collegium.cli.output import print_status
 from collegium.machine.api.app import DoctorReport, Health, Id, MachineApi
@@ -76,12 +76,13 @@ class ApprovalRequest(BaseModel):
 class HospitalRequest(BaseModel):
     """The digest of the policy under which the hospital must work. Null accepts any policy.
 
-    If the field is omitted, a listed hospital keeps its digest.
+    One that `validates_only` takes no part in rounds. A listed hospital keeps the value of an omitted field.
     """
 
     model_config = ConfigDict(extra="forbid")
 
     policy_digest: Digest | None = None
+    validates_only: StrictBool = False
 
 
 class HubToken(BaseModel):
@@ -222,6 +223,15 @@ def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share:
     The first call offers the template to the hospitals, which must approve it and register their data.
     """
     return context.start_job(partial(node.report_statistics, digest, share=share))
+
+
+@policy.post("/v1/tasks/{task}/validation", status_code=HTTPStatus.ACCEPTED)
+def validate(task: Id, node: NodeDep, context: ContextDep, repeat: bool = False) -> Job:
+    """Validate a task's latest model on the hospitals' test patients, and send the sums to the hub.
+
+    Without `repeat`, an existing report about that model is sent again, and no hospital is asked.
+    """
+    return context.start_job(partial(node.validate, task, repeat=repeat))
 
 
 @read.get("/v1/plugins/{digest}", **FILE_RESPONSE)

@@ -215,6 +215,25 @@ def statistics(
     return CommandResult(found.model_dump(), "\n".join(map(sanitize_line, lines)))
 
 
+@app.result_command("validate")
+def validate(
+    task: Annotated[int, typer.Argument(min=1, help="Number of the task.")],
+    repeat: Annotated[
+        bool,
+        typer.Option("--repeat", help="Ask the hospitals again, even if they have validated this model."),
+    ] = False,
+    config: ConfigOption = None,
+) -> CommandResult:
+    """Validate a task's latest model on the hospitals' test patients, and send the sums to the hub.
+
+    A running node does this by itself when a task that it has approved ends.
+    """
+    node = _open_node(config)
+    validation = node.validate(task, print_status, repeat=repeat)
+    audit_command(node.config.file, f"validate task {task}")
+    return CommandResult(validation.model_dump(mode="json"), str(validation))
+
+
 @app.result_command("fetch-plugin")
 def fetch_plugin(
     digest: Annotated[str, typer.Argument(help="Digest of the plugin, from the task's spec.")],
@@ -239,9 +258,8 @@ def list_hospitals(config: ConfigOption = None) -> CommandResult:
     lines = []
     for each in hospitals:
         absence = "not connected" if each.key_fingerprint else "not certified"
-        lines.append(
-            f"{each.name}  " + (f"connected, version {each.version}" if each.is_connected else absence)
-        )
+        state = f"connected, version {each.version}" if each.is_connected else absence
+        lines.append(f"{each.name}  {state}" + (", validates only" if each.validates_only else ""))
     return CommandResult({"items": [each.model_dump() for each in hospitals]}, "\n".join(lines))
 
 
@@ -251,11 +269,15 @@ def add_hospital(
     policy_digest: Annotated[
         str | None, typer.Option(help="Digest of the policy that it must have; '' for any policy.")
     ] = None,
+    validates_only: Annotated[
+        bool | None, typer.Option("--validates-only/--trains", help="Whether it stays out of all rounds.")
+    ] = None,
     config: ConfigOption = None,
 ) -> CommandResult:
     """Add a hospital, or change its approved policy. Unless min_sites is set, rounds need it from now on."""
     node = _open_node(config)
-    node.put_hospital(name, {} if policy_digest is None else {"policy_digest": policy_digest or None})
+    given = {"policy_digest": policy_digest, "validates_only": validates_only}
+    node.put_hospital(name, {key: value or None for key, value in given.items() if value is not None})
     audit_command(node.config.file, f"put hospital {name}")
     return CommandResult({"name": name}, f"{name} is listed; it can connect after `collegium node certify`")
 

@@ -10,6 +10,7 @@ from contracts.api.status import NetworkStatus
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
+from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError
 from tier_global.node.inner import EvaluationResult
 from tier_local.errors import DeadlineExceededError, InnerRoundError, PolicyRefusalError, SiteRefusalError
@@ -25,7 +26,7 @@ class LocalTierBackend:
 
     Args:
         settings_file: The node's ``node.toml``. It is read again for every call.
-        runner: Runs the training and evaluation jobs. Default: the one for the network's ``environment``.
+        runner: Runs the jobs. Default: the one for the network's ``environment``.
     """
 
     def __init__(self, settings_file: Path, runner: commands.Runner | None = None) -> None:
@@ -48,6 +49,11 @@ class LocalTierBackend:
             report = commands.evaluate(Network.read(self._settings_file), job, files, out, self._runner)
         losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
         return EvaluationResult(losses_nats, report.traffic)
+
+    def validate(self, job: Job, files: JobFiles, out: Path) -> NetworkValidation:
+        """Evaluate the job's parent on the hospitals' test patients."""
+        with _translate_errors():
+            return commands.validate(Network.read(self._settings_file), job, files, out, self._runner)
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of the policy that the network approves for each hospital."""

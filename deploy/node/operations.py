@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
@@ -28,16 +29,26 @@ from contracts.digests import is_digest
 from contracts.protocol.messages import Approval, Revocation
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
+from contracts.validation.results import Validation
 from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address
 from tier_global.cli.doctor import run_node_checks
-from tier_global.cli.hub_link import connect_hub, download_model, open_operator_client, verify_model
+from tier_global.cli.hub_link import (
+    connect_hub,
+    download_model,
+    open_operator_client,
+    request_token,
+    verify_model,
+)
 from tier_global.cli.membership import Member
+from tier_global.cli.validation import report_validation
 from tier_global.cli.withdrawal import report_withdrawal
+from tier_global.errors import InnerJobError
 from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import (
     build_inner_process,
     connect_chain,
+    load_inner_backend,
     load_signing_key,
 )
 from tier_global.supernode.supervisor import is_running, needs_restart
@@ -61,6 +72,7 @@ class HospitalSummary(BaseModel):
     name: Annotated[str, Field(examples=["hospital-1"])]
     policy_digest: str | None
     key_fingerprint: str | None
+    validates_only: bool
     is_connected: bool
     version: str | None
 
@@ -130,12 +142,13 @@ class Node:
                 name=site.name,
                 policy_digest=site.policy_digest,
                 key_fingerprint=keys.get(site.name),
+                validates_only=site.validates_only,
                 is_connected=versions.get(site.name) is not None,
                 version=versions.get(site.name),
             )
             for site in network.sites
         ]
-        if sum(each.is_connected for each in hospitals) < network.required_sites:
+        if sum(each.is_connected and not each.validates_only for each in hospitals) < network.required_sites:
             problems.append("too_few_hospitals")
         return NodeOverview(
             network=network.name,
@@ -148,7 +161,7 @@ class Node:
             certificate_expires_unix_s=expires_unix_s,
         )
 
-    def put_hospital(self, name: str, changes: Mapping[str, str | None]) -> None:
+    def put_hospital(self, name: str, changes: Mapping[str, object]) -> None:
         """Add a hospital to `sites` if it is missing, and change fields of its entry. None deletes one."""
         check_site_name(name)
         with lock_setup_folder(self.config.file.parent):
@@ -283,6 +296,18 @@ class Node:
                 hub.report_statistics(self.config.address, template, statistics)
         return statistics
 
+    def validate(self, task: int, progress: Callable[[str], None], *, repeat: bool = False) -> Validation:
+        """Validate a task's latest model and report to the hub; return the results of this network alone."""
+        if not self.read_task(task).has_model:
+            raise ConflictError(f"no round of task {task} has produced a model yet", "no_model")
+        progress(f"validating the model of task {task} at the hospitals")
+        backend, sign_in = load_inner_backend(self.config), partial(request_token, self.config)
+        try:
+            report = report_validation(self.config, backend, task, sign_in, repeat=repeat)
+        except InnerJobError as error:
+            raise ConflictError(error.detail, "not_validated") from error
+        return Validation.combine({Network.read(self.config.file).name: report})
+
     def download_plugin(self, digest: str) -> bytes:
         """Return the verified wheel of a task's plugin from the hub, for the hospitals to review."""
         if not is_digest(digest):
@@ -324,7 +349,7 @@ class Node:
     def _read_sites(self) -> dict[str, dict[str, Any]]:
         """Read the sites again, as the file spells them. The caller holds the lock."""
         network = validate_input(Network, NodeConfig.load(self.config.file).network)
-        return {site.name: site.model_dump(mode="json", exclude_none=True) for site in network.sites}
+        return {site.name: site.model_dump(mode="json", exclude_defaults=True) for site in network.sites}
 
     def _write_sites(self, sites: dict[str, dict[str, Any]]) -> None:
         validate_input(Network, self.config.network | {"sites": list(sites.values())})

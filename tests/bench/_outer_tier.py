@@ -54,6 +54,7 @@ def write_node(hub: Consortium, folder: Path, member: Network, **settings: Any) 
         rpc_url=hub.anvil.rpc_url,
         deployment_file=str(folder / "deployment.json"),
         reports_status=False,
+        validates_models=False,
         allowed_bundles=[installed_bundle()],
         **settings,
     )

@@ -15,7 +15,7 @@ from tests.bench._rows import Row
 from tests.bench._runs import SEEDS, evaluate, format_losses, mean_loss, measure, tune_learning_rate
 from tests.bench._tasks import PROFILE, Task, build_demo_task
 
-_AFTER_THE_ROUNDS = ("verify", "export", "test_set")
+_AFTER_THE_ROUNDS = ("verify", "export", "test_set", "validation")
 _flower_runs: dict[str, EngineRun] = {}
 
 
@@ -40,7 +40,7 @@ def _wall() -> Iterator[Row]:
     flower = _flower_runs[task.spec.digest] = run_engine("flower", task)
     nvflare = run_engine("nvflare", task)
     results = {"flower": measure(train_in_flower, task), "nvflare": evaluate(task, nvflare.adapter)}
-    ours_s = report.seconds_total - sum(report.seconds[step] for step in _AFTER_THE_ROUNDS)
+    ours_s = report.seconds_total - sum(report.seconds.get(step, 0) for step in _AFTER_THE_ROUNDS)
     how = (
         "the demo from an empty folder to the end of its last round, with preparation, all daemons, voting, "
         f"chain and background test evaluations; the rounds took {report.seconds['rounds']:.0f} s, and the "

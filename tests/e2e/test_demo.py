@@ -111,6 +111,7 @@ def test_a_round_without_money_is_final_and_verified(
     # adds on the test set is nobody's promise.
     assert list(report["test_set"]["models"]) == ["base", "round 1"]
 
+    assert report["validation"]["sites"] == 8
     assert report["money"] is None
     assert Deployment.parse(RunLayout(tmp_path / "run").deployment.read_bytes()).treasury is None
     assert rounds[0]["faults"] == {}

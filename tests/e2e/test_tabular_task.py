@@ -21,7 +21,6 @@ from deploy.consortium.partition import write_partition
 from deploy.demo.cli import approve_at_all_hospitals
 from tests.support.kind_data import make_table
 from tier_local.site.policy.approval import DEFAULT_USES
-from tier_local.site.simulated import ApprovalOptions
 from tier_local.site.weights import RECOMPUTED_FOLDER
 
 PARTITION = {
@@ -39,8 +38,7 @@ def create_consortium(folder: Path) -> Consortium:
     # The votes then depend on how each hospital's policy groups its records.
     task = task.update(data={"max_vote_examples": 20})
     folders = write_partition(task.check(rows), PARTITION, layout.data)
-    approval = ApprovalOptions(extra_uses=("statistics",))
-    return Consortium.create(task.build(layout.task), folders, layout, task.model_cache, approval=approval)
+    return Consortium.create(task.build(layout.task), folders, layout, task.model_cache)
 
 
 @pytest.mark.timeout(1800)
@@ -48,6 +46,7 @@ def create_consortium(folder: Path) -> Consortium:
 def test_deployed_equals_in_process(tmp_path: Path) -> None:
     with closing(InProcessConsortium(create_consortium(tmp_path / "simulated"))) as in_process:
         (expected,) = in_process.play()
+        validation = in_process.validate(expected.model)
     assert expected.phase is Phase.FINAL
     assert len({score for vote in expected.votes_micronats.values() for score in vote.values()}) > 3
 
@@ -60,6 +59,13 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
         assert consortium.list_relaxed_rules() == []
         recomputed = consortium.layout.folder.glob(f"networks/*/*/state/{RECOMPUTED_FOLDER}/*")
         assert len(list(recomputed)) == 4, "each site has recomputed the initial adapter in its sandbox"
+
+        client = deployed.hub.client
+        deployed.hub.supervisor.wait_for(
+            lambda: (found := client.validation(1)) and found.sites == 4, "the nodes to validate unasked", 300
+        )
+        assert client.validation(1).overall == validation.overall
+        assert validation.overall.metrics["auroc"].low > 0.8
 
         check_statistics(deployed.hub, consortium.task.spec.digest)
         run = collegium.Run.create(

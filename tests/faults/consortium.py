@@ -131,6 +131,7 @@ def write_node(deployed: Consortium, network: Network) -> None:
         "network": {"name": network.name, "seconds": JOB_S, "state_folder": "hospitals"},
         "inner_backend": "tests.support.inner_double:InnerDouble",
         "reports_status": False,
+        "validates_models": False,
         "allowed_bundles": [installed_bundle()],
     }
     set_settings(folder / "node.toml", **config)

@@ -27,7 +27,7 @@ from tier_local.runners import commands
 def _run_job(
     kind: JobKind, spec: Path, network: Path, parent: Path, out: Path, candidate: list[str], **fields: object
 ) -> None:
-    candidates = parse_named_files(candidate, "--candidate", reserved=())
+    candidates = parse_named_files(candidate, "--candidate")
     given = {name: value for name, value in fields.items() if value is not None}
     job, files = commands.describe_job(kind, commands.read_spec(spec), parent, candidates, **given)
     run = commands.train if kind == "train" else commands.evaluate

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, get_args
 
-from contracts.job import JobKind
+from contracts.job import GrantedUse, JobKind
 from contracts.task import TaskSpec
 from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
@@ -81,7 +81,7 @@ class Site:
         self.approve(task.spec, dataset)
 
     def approve(self, spec: TaskSpec, dataset: str = "default") -> None:
-        grant = build_grant(dataset, 1000, get_args(JobKind), outside_weights=get_args(OutsideWeights))
+        grant = build_grant(dataset, 1000, get_args(GrantedUse), outside_weights=get_args(OutsideWeights))
         self.hospital.approve_task(spec, grant)
 
     def request(self, task: DraftedTask, kind: JobKind) -> Meta:

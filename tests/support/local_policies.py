@@ -39,7 +39,7 @@ ANY_TASK = "0x" + "aa" * 32
 """Stands in a test's policy for every task: `approve_if_open` copies its grant."""
 GRANT = {
     "dataset": "default",
-    "uses": ["train", "evaluate"],
+    "uses": ["train", "evaluate", "statistics"],
     "rounds": 1000,
     "expires_unix_s": 10**11,
     "outside_weights": ["base-model", "initial-adapter"],

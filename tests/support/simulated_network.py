@@ -6,11 +6,12 @@ from pathlib import Path
 from typing import Any
 
 from contracts.adapter.manifest import Tensors
+from contracts.validation.statistics import NetworkValidation
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import Hospital
 from tier_local.network import Network
 from tier_local.plugins.store import install_plugin
-from tier_local.report import CrossSiteReport, EvaluateReport
+from tier_local.report import EvaluateReport
 from tier_local.runners import commands
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.tasks.task import Task
@@ -93,8 +94,8 @@ class SimulatedNetwork:
         )
         return commands.evaluate(Network.read(self.file), *job, self.trained.parent)
 
-    def cross_evaluate(self, models: dict[str, Path]) -> CrossSiteReport:
-        return commands.cross_evaluate(Network.read(self.file), self.spec, models, self.trained.parent)
+    def validate(self, model: Path) -> NetworkValidation:
+        return commands.validate_adapter(Network.read(self.file), self.spec, model, self.trained.parent)
 
     def train(self, round_number: int = 1) -> Tensors:
         job = commands.describe_job("train", self.spec, self.initial, round_number=round_number)

@@ -1,11 +1,16 @@
-"""Reporting of a network's site status to the hub. Runs as its own process; no round depends on it."""
+"""The process that reports a network's site status and validations to the hub. No round depends on it."""
 
 import logging
 import math
+import queue
+import threading
 from collections.abc import Callable, Mapping
+from functools import cache
 from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
+
+from pydantic import TypeAdapter
 
 import collegium
 from collegium.client.api import Client
@@ -17,11 +22,14 @@ from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, Si
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import sanitize_excerpt
-from tier_global.cli.hub_link import open_operator_client
-from tier_global.cli.status_query import open_status_query
+from tier_global.cli.hub_link import open_operator_client, request_token
+from tier_global.cli.sandboxed_calls import open_sandboxed, open_status_query
+from tier_global.cli.validation import MAX_JOB_S, ValidationScheduler, report_validation
 from tier_global.errors import InnerJobError, TierGlobalError
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import connect_chain
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
+from tier_global.node.inner import InnerBackend
 from tier_global.node.progress import read_job_progress
 
 POLL_INTERVAL_S = 30.0
@@ -32,6 +40,7 @@ MAX_REFRESH_INTERVAL_S = 300.0
 """Interval between reports while nothing changes; also the maximum backoff."""
 SIGN_IN_INTERVAL_S = 3_300.0
 """Just under a token's lifetime of one hour, because each sign-in adds a row to the hub's audit log."""
+_TASK_POLL_INTERVAL_S = 15.0
 
 log = logging.getLogger("collegium.node")
 
@@ -148,17 +157,46 @@ def merge_heartbeats(
 
 
 def report_forever(config: NodeConfig) -> NoReturn:
-    """Report the status of the network's sites to the hub forever, signing in with the node's key."""
+    """Report the sites' status and finished tasks' validations forever, signing in with the node's key."""
+    clock, errors = Clock(), queue.SimpleQueue[BaseException]()
 
-    def sign_in() -> Client:
+    def with_current_key() -> NodeConfig:
         # Read the settings again, because the key may have been rotated.
-        return open_operator_client(
-            config.model_copy(update={"key_file": NodeConfig.load(config.file).key_file})
-        )
+        return config.model_copy(update={"key_file": NodeConfig.load(config.file).key_file})
 
-    clock = Clock()
-    with open_status_query(config) as query_status:
-        reporter = StatusReporter(config.address, query_status, config.state_folder, sign_in, clock)
-        while True:
-            reporter.run_once()
-            clock.sleep(POLL_INTERVAL_S)
+    def validate(backend: InnerBackend, task: int, token: str) -> None:
+        # If the token expires meanwhile, the next attempt sends the stored report.
+        report_validation(config, backend, task, lambda: token)
+
+    def repeat(run_once: Callable[[], None], interval_s: float) -> None:
+        try:
+            while True:
+                run_once()
+                clock.sleep(interval_s)
+        except BaseException as error:  # The main thread raises it, so that the process is restarted.
+            errors.put(error)
+
+    with (
+        open_status_query(config) as query_status,
+        open_sandboxed(config, validate, TypeAdapter(None), 2 * MAX_JOB_S) as validate_in_sandbox,
+    ):
+        reporter = StatusReporter(
+            config.address,
+            query_status,
+            config.state_folder,
+            lambda: open_operator_client(with_current_key()),
+            clock,
+        )
+        scheduler = ValidationScheduler(
+            config.address,
+            cache(lambda: connect_chain(config)),
+            lambda task: validate_in_sandbox(task, request_token(with_current_key())),
+            clock,
+        )
+        if config.reports_status:
+            threading.Thread(target=repeat, args=(reporter.run_once, POLL_INTERVAL_S), daemon=True).start()
+        if config.validates_models:
+            threading.Thread(
+                target=repeat, args=(scheduler.run_once, _TASK_POLL_INTERVAL_S), daemon=True
+            ).start()
+        raise errors.get()

@@ -65,6 +65,8 @@ class NodeConfig(BaseModel):
         str | None, Field(pattern=r"^[\w.]+:\w+$", examples=["my_package:MyBackend"])
     ] = None
     """An installed Python class, as ``MODULE:NAME``, to use instead of the built-in inner tier."""
+    validates_models: bool = True
+    """Whether the node validates a task's model when the task ends, and reports the result to the hub."""
     reports_status: bool = True
     """Whether the node reports the status of its sites to the hub.
 

@@ -22,6 +22,7 @@ from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from contracts.traffic import Traffic
+from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.forked_call import call_in_fork
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
@@ -68,8 +69,8 @@ class EvaluationResult:
 class InnerBackend(Protocol):
     """An implementation of the inner tier. The node constructs it with the path of ``node.toml``.
 
-    Every method but ``preload`` runs in a new child process, so it cannot keep state in memory. It reports a
-    failure by raising ``InnerJobError`` or one of its subclasses.
+    Every method but ``preload`` may run in a new child process, so it cannot keep state in memory. It reports
+    a failure by raising ``InnerJobError`` or one of its subclasses.
     """
 
     def preload(self) -> None:
@@ -80,6 +81,9 @@ class InnerBackend(Protocol):
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Evaluate the parent and the named adapters, given as files or recipes, on held-out records."""
+
+    def validate(self, job: Job, files: JobFiles, out: Path) -> NetworkValidation:
+        """Evaluate the job's parent on the hospitals' test patients."""
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of each hospital's policy, which the node signs when it approves a task."""

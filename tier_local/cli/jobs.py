@@ -20,7 +20,7 @@ from collegium.cli.output import exit_on_error, fail, progress_bars
 from collegium.machine.errors import translate_errors
 from collegium.system.privileges import UnsafePathError, become_owner, require_root_only
 from collegium.system.processes import die_with_parent
-from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.errors import InnerRoundError, InvalidInputError, as_invalid_input
 
 DEFAULT_JOB_SECONDS = 3600.0
 """Time limit of a job for which no deadline is given."""
@@ -68,36 +68,27 @@ def job_command(command: Callable[Parameters, None]) -> Callable[Parameters, Non
 
 
 @job_command
-def cross_evaluate(
+def validate_adapter(
     spec: SpecOption,
     network: NetworkOption,
-    adapter: Annotated[
-        list[str],
-        typer.Option(metavar="NAME=PATH", help="A PEFT folder, a run or an adapter file. Repeatable."),
-    ],
+    adapter: Annotated[Path, typer.Option(help="A PEFT folder, a run or an adapter file.")],
     out: OutOption,
     timeout_s: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
-    """Evaluate models at each hospital that consents; print the site × model matrix and write report.json."""
-    from rich.console import Console
-    from rich.table import Table
-
-    from contracts.job import PARENT
+    """Validate any model that fits an approved task, and write validation.json. Nothing goes to the hub."""
+    from collegium.system.files import atomic_write
+    from contracts.validation.results import VALIDATION_FILE, Validation
     from tier_local.network import Network
     from tier_local.runners import commands
 
-    models = parse_named_files(adapter, "--adapter", reserved=[PARENT])
+    with as_invalid_input(UnsafePathError):
+        require_root_only(adapter)
+    hospitals, task = Network.read(network), commands.read_spec(spec)
     with _show_progress(out):
-        report = commands.cross_evaluate(
-            Network.read(network), commands.read_spec(spec), models, out.resolve(), timeout_s
-        )
-    table = Table("Site", "Records", *models, "Left out", title="Held-out loss", box=None)
-    for site, row in report.sites.items():
-        losses = ("-" if loss is None else f"{loss:.3f}" for loss in row.losses_nats.values())
-        table.add_row(
-            site, str(row.records), *losses, f"policy rule {row.rule}" if row.rule else row.left_out
-        )
-    Console(highlight=False).print(table)
+        report = commands.validate_adapter(hospitals, task, adapter, out.resolve(), timeout_s)
+    validation = Validation.combine({hospitals.name: report})
+    atomic_write(out / VALIDATION_FILE, validation.model_dump_json(indent=2).encode())
+    typer.echo(validation)
 
 
 class FlockScore(StrEnum):
@@ -156,16 +147,15 @@ def serve(
     participant.serve(Kit.load(kit))
 
 
-def parse_named_files(pairs: Sequence[str], option: str, reserved: Sequence[str]) -> dict[str, Path]:
+def parse_named_files(pairs: Sequence[str], option: str) -> dict[str, Path]:
     """Parse the `NAME=FILE` values of a repeatable option into a mapping.
 
     Args:
         pairs: The option's values.
         option: The option's name, for error messages.
-        reserved: Names that may not be used.
 
     Raises:
-        InvalidInputError: A value is malformed, a name is reserved or repeated, or this process is root and
+        InvalidInputError: A value is malformed, a name is repeated, or this process is root and
             another user controls a file.
     """
     files: dict[str, Path] = {}
@@ -175,7 +165,7 @@ def parse_named_files(pairs: Sequence[str], option: str, reserved: Sequence[str]
             raise InvalidInputError(
                 f"{option} {pair!r}: expected NAME=FILE, with only letters, digits, '.', '_' and '-' in NAME"
             )
-        if name in files or name in reserved:
+        if name in files:
             raise InvalidInputError(f"{option} {pair!r}: the name {name!r} is already in use")
         try:
             require_root_only(Path(file))
@@ -221,7 +211,7 @@ def _show_progress(out_folder: Path) -> Iterator[None]:
 node_app = typer.Typer(add_completion=False)
 node_app.command("server")(serve)
 node_app.command("policy")(network_policy)
-node_app.command()(cross_evaluate)
+node_app.command()(validate_adapter)
 node_app.command()(flock)
 
 # For `python -m tier_local`. Plain tracebacks: they go to a log file, and Typer's would show local variables.

@@ -92,7 +92,7 @@ def evaluate(
     evaluation = _load_run(run, model_cache, threads).evaluate(
         data,
         columns=parse_assignments(column or (), "--column"),
-        compare=parse_named_files(compare or (), "--compare", reserved=()),
+        compare=parse_named_files(compare or (), "--compare"),
         medical_set=medical_set,
         limit=limit,
         num_generated=num_generated,

@@ -45,7 +45,7 @@ from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, StrictInteger
 from contracts.digests import Digest
-from contracts.job import JobKind
+from contracts.job import GrantedUse
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
@@ -112,7 +112,9 @@ LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 def _plan_grant(
     spec: OfferDep,
     dataset: Annotated[DatasetName | None, Query(description="The data set that the task gets.")] = None,
-    use: Annotated[list[JobKind] | None, Query(description="Default: train and evaluate.")] = None,
+    use: Annotated[
+        list[GrantedUse] | None, Query(description="Default: all. `statistics` includes validation.")
+    ] = None,
     rounds: Annotated[
         int | None, Query(ge=1, le=MAX_ROUNDS, description="Default: as in the spec, or else 5.")
     ] = None,

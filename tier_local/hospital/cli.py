@@ -266,7 +266,9 @@ def approve(
     ],
     use: Annotated[
         list[str] | None,
-        typer.Option(help="train, evaluate or statistics. Repeatable. Default: train and evaluate."),
+        typer.Option(
+            help="train, evaluate or statistics. Repeatable. Default: all. `statistics` includes validation."
+        ),
     ] = None,
     rounds: Annotated[
         int | None, typer.Option(help="The rounds in the task's terms. Default: as in its spec, or else 5.")

@@ -394,7 +394,7 @@ class Hospital:
         """
         self.get_protection(grant.dataset).require_fit(policy := self.read_policy(), spec)
         if set(grant.uses) == {"statistics"}:
-            # Counting runs no model.
+            # Counting runs no model, and the site checks the base model before it validates one.
             return
         if refusal := find_base_model_refusal(grant, spec):
             raise ConflictError(refusal.detail, "outside_base_model")

@@ -18,11 +18,13 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.task.defaults import Settings, get_setting
+from contracts.validation.statistics import MetricSums
 from tier_local.data.layout import Layout
 from tier_local.data.records import InvalidRecordError, Message, Record
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
-from tier_local.training.task_model import ExampleT, ModelLoader, ProgressCallback
+from tier_local.training.scoring import MAX_LOSS_NATS
+from tier_local.training.task_model import LOSS, ExampleT, ModelLoader, ProgressCallback, Scores
 
 
 @dataclass(frozen=True)
@@ -36,6 +38,14 @@ class EncodedDataset(Generic[ExampleT]):
     too_long: int
     lacked_memory: bool = False
     """Whether a record was skipped for lack of memory, so that encoding again may give more examples."""
+
+    def __add__(self, other: EncodedDataset[ExampleT]) -> EncodedDataset[ExampleT]:
+        return EncodedDataset(
+            examples=self.examples + other.examples,
+            records=self.records + other.records,
+            completion_lengths=self.completion_lengths + other.completion_lengths,
+            too_long=self.too_long + other.too_long,
+        )
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset[ExampleT]:
         """Return a copy with only the examples whose flag in `permitted` is true.
@@ -334,6 +344,18 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
         """Fit an initial adapter's LoRA A matrices to a file of public texts. Raises `InvalidInputError`."""
         raise InvalidInputError("public texts can initialize only LoRA on a causal language model")
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Return the scores whose means a validation reports, each with the limit of a private task.
+
+        Scores are not negative. A task with two labels reports its risks instead.
+        """
+        return {"accuracy": 1.0, LOSS: MAX_LOSS_NATS} if self.data.labels else {LOSS: MAX_LOSS_NATS}
+
+    def sum_scores(self, name: str, scores: Sequence[Scores], limit: float) -> MetricSums:
+        """Sum one score. An example may change the denominator by at most 1, and the numerator by `limit`."""
+        values = np.clip([each[name] for each in scores], 0, limit)
+        return MetricSums(numerator=values.sum(), denominator=len(values), squares=values @ values)
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the names of each feature's histogram bins, for statistics. They depend on no record."""

@@ -43,6 +43,7 @@ from tier_local.models.auto_class import load_config
 from tier_local.models.model_files import copy_companion_files
 from tier_local.models.model_size import get_context_length
 from tier_local.training.adapters import AttachedAdapter
+from tier_local.training.task_model import Scores
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
@@ -284,6 +285,20 @@ class TokenClassification(_FineTuned[TagOptions]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return F1, precision and recall of whole entities."""
         return compute_entity_metrics(outputs.argmax(dim=2), targets, self.options.tags)
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Add F1, which a validation averages over the records that have or get any entity."""
+        return {"f1": 1.0, **super().list_scores()}
+
+    def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
+        """Return the F1 of one record's entities."""
+        targets = torch.tensor(example.target)[None]
+        predicted = outputs[None, : targets.shape[1]].argmax(dim=2).where(targets >= 0, targets)
+        # F1 is symmetric, but undefined if the second has no entity.
+        pairs = (predicted, targets), (targets, predicted)
+        return {
+            "f1": float(np.fmax(*(compute_entity_metrics(*each, self.options.tags)["f1"] for each in pairs)))
+        }
 
     def fill_target(self, fields: Fields) -> Fields:
         """Give every word the first tag."""

@@ -30,9 +30,10 @@ from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
-from tier_local.kinds.metrics import compute_regression_metrics
+from tier_local.kinds.metrics import compute_regression_metrics, list_error_limits, score_errors
 from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, DraftDefaults, Fields, ModuleKind, parse_options
+from tier_local.training.task_model import Scores
 
 _Array = NDArray[np.float64]
 _WINDOW_BINS = Bins([10, 100, 1000, 10_000])
@@ -148,6 +149,14 @@ class Forecasting(ModuleKind[ForecastingOptions]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return RMSE, MAE and MARD over all windows."""
         return compute_regression_metrics(outputs, targets)
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Add the squared and the absolute error."""
+        return {**list_error_limits(self.options.loss_scale), **super().list_scores()}
+
+    def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
+        """Return the squared and the absolute error."""
+        return score_errors(outputs[: len(example.target)], torch.tensor(example.target))
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
         """Find the target's column too, because its past is an input."""

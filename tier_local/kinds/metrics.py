@@ -12,6 +12,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from tier_local.training.task_model import LOG_ODDS, Scores
+
 METRIC_NAMES = ("accuracy", "auroc", "auprc", "f1", "precision", "recall", "rmse", "mae", "mard")
 """The metrics that a `ModuleKind` can take from this module."""
 
@@ -43,6 +45,24 @@ def compute_classification_metrics(logits_NC: Tensor, targets_N: Tensor) -> dict
     return {"auroc": auroc, "auprc": auprc, "f1": f1} | metrics
 
 
+def score_logits(logits_C: Tensor, label: int) -> Scores:
+    """Return the log odds of the second of two labels, or with more, whether the likeliest is right."""
+    if len(logits_C) == 2:
+        return {LOG_ODDS: float(logits_C[1] - logits_C[0])}
+    return {"accuracy": float(logits_C.argmax() == label)}
+
+
+def score_errors(predictions: Tensor, targets: Tensor) -> Scores:
+    """Return one example's mean squared and mean absolute error. A NaN prediction is infinitely wrong."""
+    metrics = compute_regression_metrics(predictions.nan_to_num(math.inf), targets)
+    return {"mse": metrics["rmse"] ** 2, "mae": metrics["mae"]}
+
+
+def list_error_limits(loss_scale: float) -> dict[str, float]:
+    """Return the limits of `score_errors`: the error at which a vote clips a Gaussian loss."""
+    return {"mse": (4 * loss_scale) ** 2, "mae": 4 * loss_scale}
+
+
 def decode_logits(logits_C: Tensor, labels: Sequence[str]) -> dict[str, str | float]:
     """Return the most likely label as `prediction`, and a `probability_LABEL` for each label."""
     probabilities = zip(labels, logits_C.double().softmax(dim=0).tolist(), strict=True)
@@ -70,10 +90,14 @@ def compute_concordance_index(risks_N: Tensor, durations_N: Tensor, is_event_N: 
     """Return the share of comparable pairs in which the earlier event has the higher risk (Harrell 1982).
 
     An event is comparable with all longer follow-up, and with censoring at the same time. Equal risks count
-    half. It takes O(N log² N) time, because a bootstrap repeats it a thousand times.
+    half.
     """
-    if risks_N.isnan().any():
-        return math.nan
+    concordant, pairs = count_concordant_pairs(risks_N, durations_N, is_event_N)
+    return concordant / pairs if pairs and not risks_N.isnan().any() else math.nan
+
+
+def count_concordant_pairs(risks_N: Tensor, durations_N: Tensor, is_event_N: Tensor) -> tuple[float, int]:
+    """Return the concordant and the comparable pairs, in O(N log² N) time, because a bootstrap repeats it."""
     ranks_N, times_N = (np.unique(each.numpy(), return_inverse=True)[1] for each in (risks_N, durations_N))
     events_N, size, concordant, pairs = is_event_N.numpy(), len(ranks_N), 0.0, 0
     # As in a merge sort, two patients are compared when their blocks are about to merge.
@@ -87,7 +111,7 @@ def compute_concordance_index(risks_N: Tensor, durations_N: Tensor, is_event_N: 
         concordant += (lower + tied) / 2 - first
         pairs += end - first
         blocks_N //= 2
-    return float(concordant / pairs) if pairs else math.nan
+    return float(concordant), int(pairs)
 
 
 def compute_entity_metrics(predicted_NT: Tensor, targets_NT: Tensor, tags: Sequence[str]) -> dict[str, float]:

@@ -43,7 +43,7 @@ from tier_local.kinds.export_check import reloading, require_same_outputs
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.layers import ONNX_FILE, Mlp, OnnxModule
-from tier_local.kinds.metrics import compute_classification_metrics, decode_logits
+from tier_local.kinds.metrics import compute_classification_metrics, decode_logits, score_logits
 from tier_local.kinds.model_card import write_model_card
 from tier_local.kinds.sample import Sample, parse_data
 from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
@@ -52,7 +52,7 @@ from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.module_weights import ModuleWeights
 from tier_local.training.label_offsets import adjust_logits, compute_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS
-from tier_local.training.task_model import ProgressCallback, TaskModel
+from tier_local.training.task_model import LOSS, ProgressCallback, Scores, TaskModel
 from tier_local.training.token_budget import EVALUATION_SCALE, TokenBudget
 
 IGNORE_INDEX = -100
@@ -201,6 +201,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
         """Return the columns of `collegium predict` for one example's outputs, which may be padded."""
         return {"prediction": outputs.tolist()}
+
+    def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
+        """Return one example's values of `list_scores`, but the loss. Use NaN where one is undefined."""
+        return score_logits(outputs, example.stratum) if self.data.labels else {}
 
     def synthesize(self, label: int) -> tuple[ArrayLike, ArrayLike] | None:
         """Return inputs and a target like those of `parse`, but from no record. Make them large.
@@ -380,6 +384,21 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         targets = collate([example.target for example in test.examples])
         labels_N = outputs.argmax(dim=1).numpy() if self.data.labels else None
         return Inference(losses_N, np.arange(len(rows)), outputs, targets, labels_N)
+
+    def score_examples(
+        self,
+        model: "ModuleModel",
+        adapter: Tensors,
+        examples: Sequence[ArrayExample],
+        progress: ProgressCallback,
+        *,
+        generate: bool,
+        separately: bool,
+    ) -> Sequence[Scores]:
+        """Run the model, and `score` its outputs."""
+        outputs, losses_N = model.collect_outputs(adapter, examples, progress, separately=separately)
+        rows = zip(outputs, examples, losses_N.tolist(), strict=True)
+        return [{**self.score(each, example), LOSS: loss} for each, example, loss in rows]
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
         """Find the task's input columns, and the patient's."""
@@ -593,12 +612,17 @@ class ModuleModel(TaskModel[ArrayExample]):
         return losses
 
     def collect_outputs(
-        self, tensors: Tensors | None, examples: Sequence[ArrayExample], progress: ProgressCallback
+        self,
+        tensors: Tensors | None,
+        examples: Sequence[ArrayExample],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
     ) -> tuple[list[Tensor], NDArray[np.float64]]:
         """Return an adapter's outputs and loss for each example, in input order."""
         rows: dict[int, Tensor] = {}
         losses_N = np.zeros(len(examples))
-        for indices, outputs, losses_B in self.predict(tensors, examples):
+        for indices, outputs, losses_B in self.predict(tensors, examples, separately=separately):
             rows |= zip(indices, outputs, strict=True)
             losses_N[indices] = losses_B.numpy()
             progress(len(rows), len(examples))

@@ -23,6 +23,7 @@ from torch import Tensor, nn
 from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
+from contracts.validation.statistics import MetricSums
 from tier_local.data.cells import parse_event, parse_number
 from tier_local.data.disclosure import (
     MIN_PATIENTS,
@@ -35,9 +36,10 @@ from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
 from tier_local.kinds.layers import HiddenSizes
-from tier_local.kinds.metrics import compute_concordance_index
+from tier_local.kinds.metrics import compute_concordance_index, count_concordant_pairs
 from tier_local.kinds.module import ArrayExample, Fields, ModuleModel, parse_options
 from tier_local.kinds.tabular import Categories, Tabular, TabularModel, TabularOptions
+from tier_local.training.task_model import LOSS, Scores
 
 _DRAFTED_INTERVALS = 6
 
@@ -153,6 +155,31 @@ class TabularSurvival(Tabular[SurvivalOptions]):
             "c_index": compute_concordance_index(hazards_BK.sum(dim=1), targets[:, 0], targets[:, 1] == 1),
             "oe_ratio": float(events_BK.sum() / (exposures_BK * hazards_BK).sum()),
         }
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Add the C-index within each hospital, and the observed divided by the expected events."""
+        return {"c_index": 1.0, "oe_ratio": 1.0, **super().list_scores()}
+
+    def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
+        """Return the outcome, and the cumulative hazards that `sum_scores` needs for each metric."""
+        (exposures_K,), _ = self._split_follow_up(torch.tensor(example.target)[None])
+        (duration, event), hazards_K = example.target.tolist(), outputs.double().exp()
+        total, expected = float(hazards_K.sum()), float((exposures_K * hazards_K).sum())
+        return {"c_index": total, "oe_ratio": expected, "duration": duration, "event": event}
+
+    def sum_scores(self, name: str, scores: Sequence[Scores], limit: float) -> MetricSums:
+        """Count pairs of patients for the C-index, and events for the ratio."""
+        if name == LOSS or not scores:
+            return super().sum_scores(name, scores, limit)
+        rows = [(each[name], each["duration"], each["event"]) for each in scores]
+        hazards_N, durations_N, events_N = torch.tensor(rows, dtype=torch.float64).T
+        if name == "c_index":
+            # A patient is in fewer pairs than there are patients, and so changes each quotient by under 1.
+            concordant, pairs = count_concordant_pairs(hazards_N, durations_N, events_N == 1)
+            return MetricSums(numerator=concordant / len(rows), denominator=pairs / len(rows), squares=0)
+        # Censoring at a cumulative hazard limits a patient's effect, and leaves a true model's ratio at 1.
+        events, expected = events_N[hazards_N <= limit].sum(), hazards_N.clamp(max=limit).sum()
+        return MetricSums(numerator=float(events), denominator=float(expected), squares=0)
 
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
         """Return the risk of the event by the last time, and a `survival_TIME` for each time."""

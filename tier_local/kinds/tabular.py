@@ -26,9 +26,10 @@ from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import UNUSUAL_BINS, Scale
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
-from tier_local.kinds.metrics import compute_regression_metrics
+from tier_local.kinds.metrics import compute_regression_metrics, list_error_limits, score_errors
 from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
+from tier_local.training.task_model import Scores
 
 _MAX_CATEGORIES = 200
 _MIN_NUMBERS = 0.9
@@ -217,6 +218,14 @@ class TabularRegression(Tabular[RegressionOptions]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return RMSE, MAE and MARD."""
         return compute_regression_metrics(outputs, targets)
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Add the squared and the absolute error."""
+        return {**list_error_limits(self.options.loss_scale), **super().list_scores()}
+
+    def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
+        """Return the squared and the absolute error."""
+        return score_errors(outputs, torch.tensor(example.target))
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the bins of each column, including the target."""

@@ -33,6 +33,7 @@ from tier_local.messages import (
     Request,
     Statistics,
     Train,
+    Validate,
     decode_heartbeat,
     decode_reply,
     encode_request,
@@ -48,7 +49,6 @@ from tier_local.server.participants import Delivery
 from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
 
-_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK, "statistics": EVALUATE_TASK}
 _RESOURCE_RULES = (Rule.MEMORY, Rule.GPU, Rule.DEVICE)
 """Rules whose refusals can depend on the state of a site's process."""
 _MAX_CONCURRENT_FETCHES = 4
@@ -148,7 +148,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             publish = partial(delivery.publish, transport, job.spec.manifest, work)
             for site, reply in self._request_work(delivery, publish, should_stop):
                 fetches[site] = pool.submit(delivery.receive, ReplyReader(job, transport, work), reply)
-                if isinstance(request, Train | Evaluate | Statistics):
+                if isinstance(request, Train | Evaluate | Statistics | Validate):
                     received = delivery.turn + len(fetches)
                     self._report_progress(*_count_replies(roster, request.inner_round, received))
                 remaining -= isinstance(reply, Failure)
@@ -198,7 +198,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         received: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
         # NVFlare requires parameters or metrics in every message.
         task = FLModel(metrics={}, meta=encode_request(request))
-        self.send_model(_NVFLARE_TASK[request.job.kind], task, targets, callback=received.put)
+        name = TRAIN_TASK if request.job.kind == "train" else EVALUATE_TASK
+        self.send_model(name, task, targets, callback=received.put)
         is_work = not isinstance(request, Precheck | DryRun)
         if is_work:
             self._unfinished_requests += len(targets)

@@ -3,8 +3,9 @@
 A task's noise is fixed in advance, so it gets the tight PRV accountant (arXiv:2106.02848). Tasks are chosen
 one after the other, so their total needs Rényi differential privacy (arXiv:2008.11193), which is looser.
 
-Within a task, a patient is either trained on or voted on, never both. The task costs the more expensive of
-the two, plus the statistics, which count everyone. Training includes one count of its patients' labels.
+Within a task, a patient is trained on, held out or tested on, but only one of these. The task costs the most
+expensive of the three, plus the statistics, which count everyone. Training includes one count of its
+patients' labels. A validation costs the held-out patients as much as a vote.
 
 Opacus imports torch, so it is imported only when needed.
 """
@@ -29,16 +30,17 @@ _STATISTICS_SHARE, _LABEL_SHARE = 0.04, 0.02
 
 
 class Usage(NamedTuple):
-    """The numbers of training steps, evaluation jobs and statistics jobs that a task has run."""
+    """The numbers of training steps, and of the other jobs, that a task has run."""
 
     train: int = 0
     evaluate: int = 0
     statistics: int = 0
+    validate: int = 0
 
     @classmethod
     def from_limits(cls, settings: DifferentialPrivacy) -> Self:
         """Return the usage of a task that has spent its whole budget."""
-        return cls(settings.max_steps, settings.max_votes, settings.max_statistics)
+        return cls(settings.max_steps, settings.max_votes, settings.max_statistics, settings.max_validations)
 
 
 def compute_epsilon(settings: DifferentialPrivacy, usage: Usage | None = None) -> float:
@@ -80,7 +82,7 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
         "noise_multiplier": find_noise(
             settings.sample_rate, settings.max_steps, _count_once(labels) + shared
         ),
-        "vote_noise_multiplier": find_noise(1.0, settings.max_votes, shared),
+        "vote_noise_multiplier": find_noise(1.0, settings.max_votes + settings.max_validations, shared),
         "statistics_noise_multiplier": statistics,
         "label_noise_multiplier": labels,
     }
@@ -88,9 +90,13 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
 
 
 def _list_histories(settings: DifferentialPrivacy, usage: Usage) -> list[_History]:
-    """Return the mechanisms that a training patient, and a held-out patient, have been through."""
+    """Return the mechanisms that a training patient, and the most exposed other one, have been through."""
     training = (settings.noise_multiplier, settings.sample_rate, usage.train)
-    votes = (settings.vote_noise_multiplier, 1.0, usage.evaluate)
+    # What a test patient has spent, in votes; see `validation_noise_multiplier`.
+    tested = usage.validate + math.ceil(
+        usage.validate * settings.max_votes / max(1, settings.max_validations)
+    )
+    votes = (settings.vote_noise_multiplier, 1.0, max(usage.evaluate + usage.validate, tested))
     statistics = (settings.statistics_noise_multiplier, 1.0, usage.statistics)
     counting = _count_once(settings.label_noise_multiplier) if usage.train else ()
     histories = (training, *counting, statistics), (votes, statistics)

@@ -1,5 +1,6 @@
 """The local tier's commands without argument parsing: they read and write files, and raise on error."""
 
+import math
 import tempfile
 import time
 from collections.abc import Callable, Mapping
@@ -14,21 +15,21 @@ from pydantic import ValidationError
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import file_digest, sha256_digest
 from contracts.errors import ProtocolError
-from contracts.job import PARENT, Job, JobFiles, JobKind
+from contracts.job import Job, JobFiles, JobKind
 from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
+from contracts.validation.statistics import NetworkValidation
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError, check_deadline
 from tier_local.files import make_output_folder, mmap_copy, read_user_text
 from tier_local.models import model_cache as models
 from tier_local.network import Network
-from tier_local.report import ADAPTER_FILE, CrossSiteReport, EvaluateReport, RoundReport, TrainReport
+from tier_local.report import ADAPTER_FILE, EvaluateReport, RoundReport, TrainReport
 from tier_local.rules import Rule
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.production import run_deployed
@@ -59,7 +60,7 @@ def describe_job(
     """Build a job from adapter files whose digests are not known yet.
 
     Args:
-        kind: Training or evaluation.
+        kind: Training, evaluation or validation.
         spec: The task.
         parent: The adapter from which the round starts.
         candidates: Further adapters to evaluate, by name.
@@ -153,55 +154,33 @@ def _summarize(network: Network, job: Job, result: JobResult) -> RoundReport:
     )
 
 
-def cross_evaluate(
-    network: Network, spec: TaskSpec, models: Mapping[str, Path], out: Path, timeout_s: float = 3600
-) -> CrossSiteReport:
-    """Evaluate adapters at every site, and write the site × model matrix to `report.json`.
+def validate(
+    network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None
+) -> NetworkValidation:
+    """Evaluate the job's parent on the test patients of every site, also of those that only validate.
 
-    A site whose policy refuses, or that does not reply, is listed as left out.
-
-    Args:
-        network: The network's settings.
-        spec: The task.
-        models: Up to 16 PEFT folders, runs or adapter files, by name. None may be named `parent`.
-        out: The output folder.
-        timeout_s: The job's time limit.
-
-    Raises:
-        InnerRoundError: An input is invalid, or no site replied with losses.
+    A site that refuses, fails or does not reply is counted as absent, unless all do. Arguments and errors
+    are those of `run_job`.
     """
-    if not 1 <= len(models) <= MAX_CONTRIBUTIONS:
-        raise InvalidInputError(f"one job evaluates 1 to {MAX_CONTRIBUTIONS} models, not {len(models)}")
-    _, *others = models
-    overrides = {"min_sites": 1, "reply_timeout_seconds": network.reply_timeout_seconds or timeout_s}
+    if not job.spec.can_validate:
+        raise InvalidInputError("the task's budget pays for no validation: privacy.max_validations is 0")
+    # No round follows, so the sites' processes need not stay.
+    overrides = {"min_sites": 1, "reply_timeout_seconds": math.inf, "standing_job_timeout_seconds": 1}
+    validation = run_job(network.model_copy(update=overrides), job, files, out, runner).outcome.validation
+    expected = job.spec.digest, job.parent_digest
+    if validation is None or (validation.task_digest, validation.model_digest) != expected:
+        raise JobFailedError("the job ended without a validation of this model")
+    return validation
+
+
+def validate_adapter(
+    network: Network, spec: TaskSpec, adapter: Path, out: Path, timeout_s: float = 3600
+) -> NetworkValidation:
+    """Run `validate` for any PEFT folder, run or adapter file that fits the task."""
     with tempfile.TemporaryDirectory() as scratch:
-        paths = [
-            _write_for_task(spec, path, Path(scratch, str(at))) for at, path in enumerate(models.values())
-        ]
-        job, files = describe_job(
-            "evaluate",
-            spec,
-            paths[0],
-            dict(zip(others, paths[1:], strict=True)),
-            destination="site_report",
-            deadline_unix_s=time.time() + timeout_s,
-        )
-        result = run_job(network.model_copy(update=overrides), job, files, out)
-    keys = dict(zip(models, (PARENT, *others), strict=True))
-    report = CrossSiteReport(
-        task_digest=spec.digest,
-        network=network.name,
-        models={name: job.adapters[key] for name, key in keys.items()},
-        sites={
-            site: row.model_copy(
-                update={"losses_nats": {name: row.losses_nats.get(key) for name, key in keys.items()}}
-            )
-            for site, row in result.outcome.site_losses.items()
-        },
-        seconds=round(result.seconds, 3),
-    )
-    report.write(out)
-    return report
+        file = _write_for_task(spec, adapter, Path(scratch, ADAPTER_FILE))
+        job, files = describe_job("validate", spec, file, deadline_unix_s=time.time() + timeout_s)
+        return validate(network, job, files, out)
 
 
 def collect_statistics(spec: TaskSpec, network: Network, timeout_s: float = 3600) -> DatasetStatistics:
@@ -255,6 +234,8 @@ def run_job(
         raise InvalidInputError(
             "the simulator runs the sites on this machine: install collegium[hospital] here"
         )
+    if job.kind != "validate":
+        network = network.select_training_sites()
     network = pin_approved_policies(network, job.policy_digest)
     make_output_folder(out)
     inputs = _read_inputs(job, files, out)

@@ -36,8 +36,14 @@ from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
+from tier_local.site.policy.approval import DEFAULT_USES
 from tier_local.site.settings import SITE_LOG_FILE, SiteFile
-from tier_local.site.simulated import ApprovalOptions, create_simulated_hospital, find_opt_ins
+from tier_local.site.simulated import (
+    VALIDATION_USES,
+    ApprovalOptions,
+    create_simulated_hospital,
+    find_opt_ins,
+)
 
 _WORK_FOLDER = ".simulator"
 """Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""
@@ -95,7 +101,8 @@ def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Si
     if opt_ins:
         _log.warning("%s has the default policy, except for: %s", site.name, ", ".join(opt_ins))
     # The hospital exists for this job only, whose caller hands it the records and the weights.
-    approval = ApprovalOptions(min(job.round_number, MAX_ROUNDS), (job.kind,), accepts_initial_adapter=True)
+    uses = VALIDATION_USES if site.validates_only else DEFAULT_USES
+    approval = ApprovalOptions(min(job.round_number, MAX_ROUNDS), uses, accepts_initial_adapter=True)
     return create_simulated_hospital(
         out / _HOSPITALS_FOLDER / site.name, site.name, site.data_folder, job.spec, opt_ins, approval
     )

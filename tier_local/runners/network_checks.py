@@ -59,6 +59,8 @@ def network_checks(
                 if name not in names
             ]
         if spec is not None and all_pass(found):
+            network = network.select_training_sites()
+            connected = [site.name for site in network.sites if site.name in connected]
             found += _check_dry_run(network, connected, spec, rounds, out_folder)
     except InnerRoundError as error:
         found.append(failed("hospitals", str(error)))
@@ -70,6 +72,7 @@ def _check_connected(network: Network, connected: Sequence[str], *, is_needed: b
     if not missing:
         return ok("hospitals", f"all are connected: {', '.join(connected)}")
     required = network.required_sites
+    connected = [site.name for site in network.training_sites if site.name in connected]
     return (failed if is_needed and len(connected) < required else note)(
         "hospitals",
         f"{len(connected)} are connected, and a round needs {required}; "

@@ -87,11 +87,10 @@ class _StandingJob:
     is_reused: bool = False
 
     def serves(self, submitted: SubmittedJob) -> bool:
-        """Return whether a job is for the same task, sites and quorum."""
-        own, other = (
-            (each.job.spec, each.roster.sites, each.roster.min_sites) for each in (self.latest, submitted)
-        )
-        return own == other
+        """Return whether a job is for the same task and sites, and unless it is a validation, quorum."""
+        own, other = self.latest.roster, submitted.roster
+        has_quorum = own.min_sites == other.min_sites or submitted.job.kind == "validate"
+        return has_quorum and (self.latest.job.spec, own.sites) == (submitted.job.spec, other.sites)
 
 
 class Dispatcher:

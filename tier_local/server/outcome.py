@@ -10,6 +10,7 @@ from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
 from contracts.job import JobKind
 from contracts.traffic import Traffic
+from contracts.validation.statistics import NetworkValidation
 from tier_local.devices import DeviceType
 from tier_local.errors import (
     InnerRoundError,
@@ -18,7 +19,7 @@ from tier_local.errors import (
 )
 from tier_local.messages import Failure, Reply
 from tier_local.network import SiteName
-from tier_local.report import ExclusionReason, SiteLosses
+from tier_local.report import ExclusionReason
 from tier_local.rules import Rule
 
 RESULT_FILE = "adapter.safetensors"
@@ -56,8 +57,8 @@ class Outcome(BaseModel, frozen=True, extra="forbid"):
     """Bytes of the files that the network's server sent to its sites and received from them."""
     statistics: DatasetStatistics | None = None
     """The sum over the sites; set only in a statistics job."""
-    site_losses: dict[SiteName, SiteLosses] = {}
-    """Set only in an evaluate job whose destination is a site report."""
+    validation: NetworkValidation | None = None
+    """Set only in a validation job."""
     dry_run_failures: tuple[DryRunFailure, ...] = ()
     """Set only in a dry run."""
     heartbeats: tuple[SiteHeartbeat, ...] = ()

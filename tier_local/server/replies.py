@@ -32,6 +32,7 @@ from tier_local.messages import (
     StatisticsReply,
     TrainingMetrics,
     UpdateReply,
+    ValidationReply,
     VoteReply,
 )
 from tier_local.privacy.keys import SignedKey
@@ -115,6 +116,17 @@ class ReplyReader:
         if counts.sites != 1 or counts.labels.keys() - set(get_strata(self.job.spec.data)):
             raise JobFailedError("the reply has no statistics for this task")
         return counts
+
+    def read_validation(self, reply: Reply) -> ValidationReply:
+        """Return a single site's results, for exactly the task's subgroups."""
+        found = (validation := _expect(ValidationReply, reply)).statistics
+        groups, expected = (
+            {column: set(names) for column, names in each.items()}
+            for each in (found.subgroups, self.job.spec.data.list_subgroups())
+        )
+        if not found.external_sites <= found.sites == 1 or groups != expected:
+            raise JobFailedError("the reply has no validation for this task")
+        return validation
 
     def read_swarm_key(self, reply: Reply) -> SignedKey:
         """Return the key with which a swarm's member accepted the job."""

@@ -61,11 +61,9 @@ def select_summation(job: Job, sites: Participants, folder: Path) -> Summation:
     """
     if not job.spec.training.secure_aggregation:
         return PlainSum(job, sites)
-    own = {
-        Feature.FEW_SITES: len(sites.active) < MIN_MASKING_SITES,
-        Feature.SITE_REPORT: job.destination == "site_report",
-    }
-    if conflict := find_conflict(job.spec.features | own):
+    if conflict := find_conflict(
+        job.spec.features | {Feature.FEW_SITES: len(sites.active) < MIN_MASKING_SITES}
+    ):
         raise InvalidInputError(str(conflict))
     return MaskedSum(job, sites, folder)
 

@@ -1,4 +1,4 @@
-"""Server side of a job, independent of NVFlare: training, evaluation, statistics or a dry run."""
+"""Server side of a job, independent of NVFlare: training, evaluation, statistics, validation or a dry run."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,14 +28,16 @@ from tier_local.messages import (
     Statistics,
     Train,
     TrainingMetrics,
+    Validate,
 )
 from tier_local.network import Roster
-from tier_local.report import SiteLosses, finite_or_none
+from tier_local.report import finite_or_none
 from tier_local.server.outcome import DryRunFailure, Outcome
 from tier_local.server.participants import Delivery, Participants, Send
 from tier_local.server.replies import ReplyReader, Vote
 from tier_local.server.strategies import open_strategy
 from tier_local.server.sums import select_summation
+from tier_local.server.validation import validate_model
 
 
 def run_workflow(
@@ -72,8 +74,9 @@ def run_workflow(
         proposals = {digest: inputs[digest] for digest in job.proposal_digests}
         votes = select_summation(job, sites, result_file.parent).collect_votes(evaluate, adapters, proposals)
         outcome = _aggregate_losses(job.spec, votes)
-        if job.destination == "site_report":
-            outcome = outcome.model_copy(update={"site_losses": _list_site_losses(job.spec, votes, sites)})
+    elif job.kind == "validate":
+        validate = Validate(job=header, adapter_digests=digests)
+        outcome = Outcome(validation=validate_model(job, sites, send, validate, adapters[PARENT]))
     else:
         counts = sites.ask(Delivery(Statistics(job=header), ReplyReader.read_statistics, sites.active))
         outcome = _aggregate_statistics(list(counts.values()))
@@ -144,17 +147,6 @@ def _aggregate_statistics(counts: Sequence[DatasetStatistics]) -> Outcome:
         return Outcome(statistics=DatasetStatistics(**dict(total)))
     except ValidationError:
         raise JobFailedError("the sites' statistics exceed the limits of a report") from None
-
-
-def _list_site_losses(spec: TaskSpec, votes: Sequence[Vote], sites: Participants) -> dict[str, SiteLosses]:
-    rules = {site: rule.value for site, rule in sites.refusals.items()}
-    rows = {
-        site: SiteLosses(left_out=reason, rule=rules.get(site)) for site, reason in sites.left_out.items()
-    }
-    for site, vote in zip(sites.active, votes, strict=True):
-        own = _aggregate_losses(spec, [vote])
-        rows[site] = SiteLosses(records=own.records, losses_nats=own.losses_nats)
-    return dict(sorted(rows.items()))
 
 
 def _aggregate_losses(spec: TaskSpec, sums: Sequence[Vote]) -> Outcome:

@@ -24,7 +24,7 @@ from contracts.task.proposal import decode_proposal, get_proposal_format
 from contracts.task.recipe import Recipe
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_chunks
-from tier_local.messages import Aggregate, Evaluate, FileReference, Train
+from tier_local.messages import Aggregate, Evaluate, FileReference, Train, Validate
 from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 
@@ -84,7 +84,7 @@ class AdapterLoader:
     def __init__(
         self,
         site: SiteFile,
-        request: Train | Evaluate | Aggregate,
+        request: Train | Evaluate | Validate | Aggregate,
         spec: TaskSpec,
         transport: FileSource,
         cache: AdapterCache,

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, assert_never
 
 from contracts.job import PARENT
-from contracts.task.data import get_strata
+from contracts.task.data import get_strata, predicts_risk
 from tier_local.devices import require_attention
 from tier_local.errors import InvalidInputError
 from tier_local.messages import (
@@ -25,6 +25,7 @@ from tier_local.messages import (
     Statistics,
     Train,
     Unmask,
+    Validate,
     decode_request,
     is_failure,
 )
@@ -42,6 +43,7 @@ from tier_local.site.settings import SiteFile
 from tier_local.site.statistics import bin_records
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
+from tier_local.site.validation import score_records
 from tier_local.site.weights import require_first_parent, require_known_weights
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.scoring import StratumSums
@@ -102,6 +104,8 @@ class _Handlers:
                 return self._evaluate(request)
             case Statistics():
                 return self._count()
+            case Validate():
+                return self._validate(request)
             case Aggregate():
                 return self._aggregate(request)
             case Mask():
@@ -185,15 +189,38 @@ class _Handlers:
         self.permit.site.log_skipped(boundary.pop_causes())
         return results.Counts(self.permit.mechanism.count(kind.list_bins(), binned))
 
+    def _validate(self, request: Validate) -> results.Performance:
+        permit = self.permit
+        progress = ProgressReporter(permit, self.on_progress)
+        adapter = self._load_adapters(request).distinct[PARENT]
+        self.cache.drop_trainers()
+        model = load_model(permit, self.cache, adapter, progress)
+        assert model.learner is not None
+        selection = permit.records(model.kind, self.cache.records).selection
+        test, heldout = (
+            score_records(permit.spec, model.learner, adapter, part, progress)
+            for part in (selection.test, selection.heldout)
+        )
+        model.log_incidents(permit.site)
+        has_heldout = predicts_risk(permit.spec.data) and not selection.is_external
+        statistics = permit.mechanism.validate(model.kind, test, heldout if has_heldout else None)
+        return results.Performance(
+            statistics.model_copy(update={"external_sites": int(selection.is_external)}),
+            may_be_named="site_report" in permit.read_policy().destinations,
+        )
+
     def _aggregate(self, request: Aggregate) -> results.Average:
         swarm = self._join_swarm(request, self._load_adapters(request))
         return results.Average(swarm.aggregate(request.updates, self.permit, self.permit.site.work_folder))
 
-    def _load_adapters(self, request: Train | Evaluate | Aggregate) -> SiteAdapters:
+    def _load_adapters(self, request: Train | Evaluate | Validate | Aggregate) -> SiteAdapters:
         site, spec = self.permit.site, self.permit.spec
         self.cache.select_task(spec.digest)
         loader = AdapterLoader(site, request, spec, self.permit, self.cache.adapters)
         adapters = loader.load(self.permit.check)
+        if isinstance(request, Validate):
+            # The model need not descend from the task's initial adapter.
+            return adapters
         # The loader has verified the file if this is the initial adapter's digest.
         digest = request.inner_round.start_digest or request.job.parent_digest
         initial = adapters.distinct[PARENT] if digest == spec.initial_adapter_digest else None

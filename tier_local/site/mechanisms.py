@@ -19,6 +19,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.job import JobKind
 from contracts.task.data import get_strata
 from contracts.task.privacy import DifferentialPrivacy
+from contracts.validation.statistics import ValidationStatistics
 from tier_local.data.records import group_by_unit
 from tier_local.errors import PolicyRefusalError
 from tier_local.kinds.base import AnyKind
@@ -31,9 +32,10 @@ from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
 from tier_local.site.policy.schema import Policy
 from tier_local.site.records import Dataset, Part, RecordStore, Selection
-from tier_local.site.results import Counts, Update, Vote
+from tier_local.site.results import FromRecords, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
+from tier_local.site.validation import Cohort, summarize_in_groups, summarize_privately
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.label_offsets import compute_offsets, draw_offsets, with_offsets
 from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
@@ -73,7 +75,7 @@ class Mechanism(ABC):
 
     @abstractmethod
     def authorize(
-        self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
+        self, result: FromRecords, event: EgressEvent, policy: Policy, log: EgressLog
     ) -> EgressEvent:
         """Check a result for the last time, and return its `event` with what pays for it."""
 
@@ -104,6 +106,10 @@ class Mechanism(ABC):
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
         """Count the records by label and by feature."""
 
+    @abstractmethod
+    def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
+        """Sum a model's results. `heldout` is None if the hospital takes no part in a recalibration."""
+
     @property
     def _strata(self) -> tuple[str, ...]:
         return tuple(get_strata(self._scope.spec.data))
@@ -129,7 +135,7 @@ class _Plain(Mechanism):
 
     def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
         scope = self._scope
-        usable = _read_for(scope.use, read)
+        usable = RecordStore(scope).select(read)
         begin(len(records := usable.records))
         if scope.use != "evaluate":
             return usable
@@ -147,7 +153,7 @@ class _Plain(Mechanism):
         pass
 
     def authorize(
-        self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
+        self, result: FromRecords, event: EgressEvent, policy: Policy, log: EgressLog
     ) -> EgressEvent:
         sums = result.sums.values() if isinstance(result, Vote) else ()
         if any(each.has_group_below(policy.min_group_records) for each in sums):
@@ -185,6 +191,9 @@ class _Plain(Mechanism):
         min_records = self._scope.require_policy().min_group_records
         return compute_statistics(bins, self._strata, binned, min_records)
 
+    def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
+        return summarize_in_groups(kind, test, heldout, self._scope.require_policy().min_group_records)
+
 
 @dataclass(frozen=True)
 class _Private(Mechanism):
@@ -203,9 +212,16 @@ class _Private(Mechanism):
 
     def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
         # A refusal has no noise, so it must not depend on how many records the task finds usable.
-        begin(RecordStore(self._scope).count_lines())
-        use = self._scope.use
-        return _read_for(use, read if use == "statistics" else lambda part: self._claim(read(part)))
+        begin((store := RecordStore(self._scope)).count_lines())
+        selection = store.select(read)
+        if self._scope.use == "statistics":
+            return selection
+        return replace(
+            selection,
+            training=self._claim(selection.training, "train"),
+            heldout=self._claim(selection.heldout, "evaluate"),
+            test=self._claim(selection.test, "validate"),
+        )
 
     def charge(self) -> None:
         policy = self._scope.require_policy()
@@ -213,7 +229,7 @@ class _Private(Mechanism):
             self._open_account(policy, log).charge_attempt(self._scope.use, self._cost, now_unix_s)
 
     def authorize(
-        self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
+        self, result: FromRecords, event: EgressEvent, policy: Policy, log: EgressLog
     ) -> EgressEvent:
         if isinstance(result, Update) and result.metrics:
             raise PolicyRefusalError(Rule.PRIVACY, "training metrics have no noise")
@@ -285,6 +301,9 @@ class _Private(Mechanism):
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
         return compute_private_statistics(bins, self._strata, binned, self._settings)
 
+    def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
+        return summarize_privately(kind, test, heldout, self._settings)
+
     @property
     def _cost(self) -> int:
         """The inner round's training steps, or else one job."""
@@ -297,14 +316,16 @@ class _Private(Mechanism):
             offsets = ledger.find_offsets(self._scope.spec.digest)
         return None if offsets is None else np.array(offsets)
 
-    def _claim(self, dataset: Dataset) -> Dataset:
-        """Reserve the patients for this use, and leave out those that the task's other use has taken."""
+    def _claim(self, dataset: Dataset, use: JobKind) -> Dataset:
+        """Reserve the patients for a use, and leave out those that another use in the task has taken."""
+        if not dataset.records:
+            return dataset
         scope, unit = self._scope, self._settings.unit
         unit_ids = [record.get_unit_id(unit) for record in dataset.records]
         with consent.open_ledger(scope.site.state_folder) as ledger:
-            is_free = ledger.claim_units(scope.spec.digest, scope.use, unit_ids)
+            is_free = ledger.claim_units(scope.spec.digest, use, unit_ids)
         if taken := is_free.count(False):
-            scope.site.log_locally(f"left out {taken} records: no {unit} is both trained and voted on")
+            scope.site.log_locally(f"left out {taken} records: a {unit} only trains, votes or tests")
         return dataset.filter(is_free)
 
     def _open_account(self, policy: Policy, log: EgressLog) -> TaskAccount:
@@ -315,9 +336,3 @@ class _Private(Mechanism):
             )
         scope = self._scope
         return TaskAccount(log, policy, scope.spec.digest, self._settings, scope.has_waiver(policy))
-
-
-def _read_for(use: JobKind, read: Callable[[Part], Dataset]) -> Selection:
-    if use == "statistics":
-        return Selection(read("train"), read("evaluate"), test=read("test"))
-    return Selection(training=read(use)) if use == "train" else Selection(heldout=read(use))

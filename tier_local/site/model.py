@@ -107,7 +107,7 @@ def load_model(permit: TaskPermit, cache: SiteCache, start: Tensors, progress: P
             site.state_folder, site.device, limits, progress.report_waiting, site.log_locally
         )
     device = select_permitted_device(site.device if plan is None else "cpu", limits)
-    needs_learner = request.job.kind == "evaluate" or spec.training.trainer == BUILTIN_TRAINER
+    needs_learner = request.job.kind != "train" or spec.training.trainer == BUILTIN_TRAINER
     if not needs_learner or (cache.workers is not None and not cache.workers.is_usable()):
         cache.drop_learner()
     if spec.training.trainer != BUILTIN_TRAINER:

@@ -26,6 +26,7 @@ from tier_local.data.records import Record
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.kinds.base import AnyKind
 from tier_local.messages import (
+    JOB_KIND_LABELS,
     Aggregate,
     DryRun,
     Evaluate,
@@ -38,6 +39,7 @@ from tier_local.messages import (
     Statistics,
     Train,
     Unmask,
+    Validate,
     encode_failure,
     encode_heartbeat,
     encode_reply,
@@ -240,7 +242,7 @@ class Permit(TaskPermit):
                 not charged again.
         """
         is_used = self._is_spent or self._scope.has_opened_records
-        if is_used or not isinstance(self.request, Train | Evaluate | Statistics):
+        if is_used or not isinstance(self.request, Train | Evaluate | Statistics | Validate):
             raise PolicyRefusalError(Rule.DATASETS, "the permit does not cover opening the records")
         select = partial(self.mechanism.select, partial(self._store.read, kind, cache, self.check))
         saved = None
@@ -274,7 +276,7 @@ class Permit(TaskPermit):
         match result:
             case results.Acceptance():
                 self._log_acceptance(result)
-            case results.Update() | results.Vote() | results.Counts():
+            case results.Update() | results.Vote() | results.Counts() | results.Performance():
                 self._log_record_use()
                 self._log_result(result)
             case results.EncryptedUpdate():
@@ -368,7 +370,7 @@ class Permit(TaskPermit):
         if self._logged_version is None or self._logged_version != self._store.read_version():
             self._store.log_use(selection.records)
 
-    def _log_result(self, result: results.Update | results.Vote | results.Counts) -> None:
+    def _log_result(self, result: results.FromRecords) -> None:
         policy, payloads = self.read_policy(), results.list_payloads(self.spec, result)
         self._workload.require_records(policy)
         with self._scope.lock_log() as (log, now_unix_s):
@@ -523,7 +525,7 @@ def _admit(scope: Scope) -> Workload:
     if not isinstance(request, Aggregate | Mask | Unmask):
         _require_budgets(scope, policy, workload)
     limit_memory(policy.resources)
-    if spec.training.secure_aggregation:
+    if spec.training.secure_aggregation and scope.use in JOB_KIND_LABELS:
         require_pinned_peers(site, policy, request.job.members)
     find_plugin(spec, site.model_cache)
     if scope.use == "train" and spec.training.workflow == "swarm":
@@ -546,7 +548,7 @@ def _require_budgets(scope: Scope, policy: Policy, workload: Workload) -> None:
     """Refuse now what could not be finished, or the earlier inner rounds would be spent in vain."""
     training, mechanism, trains = scope.spec.training, create_mechanism(scope), scope.use == "train"
     replies = training.max_inner_rounds - scope.request.inner_round.number + 1 if trains else 1
-    if training.secure_aggregation and mechanism.defers_masked_results and scope.use != "statistics":
+    if training.secure_aggregation and mechanism.defers_masked_results and scope.use in JOB_KIND_LABELS:
         # The masking key and the result are logged separately.
         replies *= 2
     with scope.lock_log() as (log, now_unix_s):
@@ -575,6 +577,8 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
             return results.Vote
         case Statistics():
             return results.Counts
+        case Validate():
+            return results.Performance
         case Aggregate():
             return results.Average
         case Mask():

@@ -8,6 +8,7 @@ from typing import Literal
 
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
+from contracts.task.data import predicts_risk
 from tier_local.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
@@ -24,6 +25,7 @@ from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.rules import Rule
 from tier_local.site.policy import consent
+from tier_local.site.policy.budgets import count_task_steps
 from tier_local.site.scope import Scope
 from tier_local.training.task_model import AnyExample
 
@@ -42,13 +44,15 @@ class Selection:
         training: The training records with their examples.
         heldout: The held-out records with their examples.
         is_pooled: For each held-out record of a plain vote, whether its loss is summed across strata.
-        test: The test records. A server can only have them counted.
+        test: The test records. A server can only have them counted, or validate a model on them.
+        is_external: Whether the hospital only validates, so that `test` has the records of all its files.
     """
 
     training: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     heldout: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     is_pooled: Sequence[bool] = ()
     test: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+    is_external: bool = False
 
     @property
     def parts(self) -> tuple[Dataset, Dataset, Dataset]:
@@ -137,7 +141,7 @@ class RecordStore:
             PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
         """
         scope, file = self._scope, self._get_file(use)
-        is_covered = scope.purpose == "personalize" or scope.use in (use, "statistics")
+        is_covered = scope.purpose == "personalize" or scope.use in (use, "statistics", "validate")
         if not (scope.is_admitted and is_covered):
             raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
         scope.require_policy()
@@ -182,10 +186,26 @@ class RecordStore:
         if reasons:
             first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
             self._site.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
-        if use != "train":
+        if use != "train" or self._scope.use == "validate":
             return encoded
         limit = self._scope.require_policy().max_completion_tokens
         return encoded.filter([limit is None or tokens <= limit for tokens in encoded.completion_lengths])
+
+    def select(self, read: Callable[[Part], Dataset]) -> Selection:
+        """Return the parts that the job's kind uses, given a function that reads one."""
+        match use := self._scope.use:
+            case "train":
+                return Selection(training=read(use))
+            case "evaluate":
+                return Selection(heldout=read(use))
+            case "statistics":
+                return Selection(read("train"), read("evaluate"), test=read("test"))
+        if self._validates_only():
+            everything = read("train") + read("evaluate") + read("test")
+            return Selection(test=self.without_used(everything, ()), is_external=True)
+        heldout = read("evaluate")
+        selection = Selection(test=self.without_used(read("test"), heldout.records))
+        return replace(selection, heldout=heldout) if predicts_risk(self._scope.spec.data) else selection
 
     def without_used(self, test: Dataset, others: Sequence[Record]) -> Dataset:
         """Leave out the test patients who are among `others`, or trained or voted in an earlier export."""
@@ -208,6 +228,12 @@ class RecordStore:
         round_info = consent.RoundInfo(spec.name, spec.digest, job.round_number, job.parent_digest, use)
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))
+
+    def _validates_only(self) -> bool:
+        digest = self._scope.spec.digest
+        uses = set(self._scope.require_policy().grants[digest].uses)
+        with self._scope.lock_log() as (log, _):
+            return uses == {"statistics"} and not count_task_steps(log.rows, digest)
 
     def _get_file(self, use: Part) -> Path:
         return self._site.data_folder / _FILES.get(use, TRAINING_FILE)

@@ -12,6 +12,7 @@ from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import digest_chunks
 from contracts.task import TaskSpec
+from contracts.validation.statistics import ValidationStatistics
 from tier_local.devices import DeviceType
 from tier_local.messages import (
     AcceptanceReply,
@@ -24,6 +25,7 @@ from tier_local.messages import (
     Reply,
     StatisticsReply,
     UpdateReply,
+    ValidationReply,
     VoteReply,
 )
 from tier_local.privacy.keys import SignedKey
@@ -75,6 +77,14 @@ class Counts(_Computed):
 
 
 @dataclass(frozen=True)
+class Performance(_Computed):
+    """A validation's statistics, and whether reports may show them under the hospital's name."""
+
+    statistics: ValidationStatistics
+    may_be_named: bool
+
+
+@dataclass(frozen=True)
 class EncryptedUpdate:
     """An update, and its ciphertext for a swarm's aggregator."""
 
@@ -119,14 +129,12 @@ class MaskSeed:
     """The numbers of records by which the cohort was weighted."""
 
 
-Result = (
-    Acceptance | Update | Vote | Counts | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
-)
+FromRecords = Update | Vote | Counts | Performance
+"""The results that a budget pays for."""
+Result = Acceptance | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
 
 
-def list_payloads(
-    spec: TaskSpec, result: Acceptance | Update | Vote | Counts | Average | MaskingKey
-) -> list[Payload]:
+def list_payloads(spec: TaskSpec, result: Acceptance | FromRecords | Average | MaskingKey) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
         case MaskingKey():
@@ -143,6 +151,8 @@ def list_payloads(
             return [Payload.from_json("loss_sums", sums)]
         case Counts():
             return [Payload.from_json("statistics", result.statistics.model_dump())]
+        case Performance():
+            return [Payload.from_json("validation", result.statistics.model_dump(mode="json"))]
         case Average():
             return [_describe_adapter("average", spec, result.adapter)]
     assert_never(result)
@@ -165,6 +175,8 @@ def build_reply(
             )
         case Counts():
             return StatisticsReply(statistics=result.statistics)
+        case Performance():
+            return ValidationReply(statistics=result.statistics, may_be_named=result.may_be_named)
         case Average():
             return AverageReply(adapter=publish(spec.manifest.iter_chunks(result.adapter)))
         case MaskingKey():

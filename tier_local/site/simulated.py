@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.system.files import atomic_write, locked_folder
-from contracts.job import JobKind
+from contracts.job import GrantedUse
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from contracts.task.compatibility import Feature, find_conflict
@@ -40,20 +40,22 @@ from tier_local.site.policy.schema import (
 
 @dataclass(frozen=True)
 class ApprovalOptions:
-    """The options of `hospital approve` with which simulated hospitals grant more than its defaults.
+    """The options of `hospital approve` with which simulated hospitals approve a task.
 
     Attributes:
         min_rounds: Raises the granted rounds, if the spec plans fewer.
-        extra_uses: Uses besides training and voting.
+        uses: What the task may do with the records.
         accepts_initial_adapter: Trust the author's weights, instead of recomputing the initial adapter.
     """
 
     min_rounds: int = 1
-    extra_uses: tuple[JobKind, ...] = ()
+    uses: tuple[GrantedUse, ...] = DEFAULT_USES
     accepts_initial_adapter: bool = False
 
 
 DEFAULT_APPROVAL = ApprovalOptions()
+VALIDATION_USES: tuple[GrantedUse, ...] = ("statistics",)
+"""The uses that a hospital grants if it only validates."""
 
 
 def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:
@@ -91,8 +93,8 @@ def approve_simulated_task(policy_file: Path, spec: TaskSpec, options: ApprovalO
     weights = [] if isinstance(spec.base_model.source, NoSource) else ["base-model"]
     if options.accepts_initial_adapter:
         weights.append("initial-adapter")
-    rounds, uses = max(count_planned_rounds(spec), options.min_rounds), DEFAULT_USES + options.extra_uses
-    grant = plan_grant(spec, ROOT_DATASET, rounds, uses, outside_weights=weights)
+    rounds = max(count_planned_rounds(spec), options.min_rounds)
+    grant = plan_grant(spec, ROOT_DATASET, rounds, options.uses, outside_weights=weights)
     approve_task(policy_file, spec.digest, grant)
     if spec.plugin is not None:
         set_plugin_approval(policy_file, spec.plugin, is_approved=True)
@@ -154,5 +156,6 @@ def create_simulated_hospital(
         data_folder=data_folder,
         policy_file=policy_file,
         state_folder=state_folder,
+        validates_only=approval.uses == VALIDATION_USES,
         log_trainer_output=True,
     )

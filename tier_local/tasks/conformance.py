@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
+from contracts.task.data import predicts_risk
 from contracts.task.training import Schedule, StepRange
 from tier_local.data.records import Record
 from tier_local.data.tables import DataSource
@@ -29,7 +30,7 @@ from tier_local.tasks.task import Task
 from tier_local.training.label_offsets import compute_offsets, with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import MAX_LOSS_NATS
-from tier_local.training.task_model import AnyExample
+from tier_local.training.task_model import LOG_ODDS, LOSS, AnyExample
 
 _MIN_RECORDS, _MAX_RECORDS = 8, 64
 
@@ -221,6 +222,20 @@ def _check_metrics(trial: _Trial) -> str | None:
     return None
 
 
+def _check_validation(trial: _Trial) -> str | None:
+    kind, examples = trial.kind, trial.dataset.examples[:2]
+    scores = kind.score_examples(
+        trial.learner.model, trial.trained, examples, _ignore, generate=True, separately=False
+    )
+    declared = {LOG_ODDS} if predicts_risk(kind.data) else set(kind.list_scores())
+    # A language model completes only the records that need no windows.
+    if (missing := declared.difference(*scores)) and not kind.data.tags.learns_free_text:
+        return f"`score` must return {min(missing)}; use NaN where it is undefined"
+    if any(each.get(name, 0) < 0 for each in scores for name in declared - {LOG_ODDS, LOSS}):
+        return "`score` must not return negative values"
+    return None
+
+
 def _check_export(trial: _Trial) -> str | None:
     exports = []
     for adapter in (trial.initial, trial.trained):
@@ -247,6 +262,7 @@ _CHECKS: dict[str, Callable[[_Trial], str | None]] = {
     "batching": _check_batching,
     "training": _check_training,
     "metrics": _check_metrics,
+    "validation": _check_validation,
     "export": _check_export,
 }
 """Each returns the problem that it finds, if any."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import hashlib
+import math
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -36,10 +37,12 @@ from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums, clip_losses, compute_training_weights
 from tier_local.training.task_model import (
+    LOSS,
     AnyExample,
     ExampleT,
     ModelLoader,
     ProgressCallback,
+    Scores,
     TaskModel,
     average_windows,
 )
@@ -292,6 +295,32 @@ class Learner:
             return np.concatenate([bisect(adapter, part[:middle]), bisect(adapter, part[middle:])])
 
         return {name: bisect(adapter, examples) for name, adapter in adapters.items()}
+
+    def score(
+        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback, generate: bool
+    ) -> Sequence[Scores]:
+        """Return the results of `ModelLoader.score_examples`, without NaN and with clipped losses.
+
+        An example on which the model fails has only the maximum loss.
+        """
+        progress = self._boundary.exempt(progress)
+        score = partial(self._kind.score_examples, generate=generate, separately=bool(self._spec.privacy))
+
+        def bisect(part: Sequence[AnyExample]) -> Sequence[Scores]:
+            progress(0, len(examples))
+            if scores := self._boundary.attempt(
+                "a score", lambda: score(self.model, adapter, part, progress)
+            ):
+                return scores
+            middle = len(part) // 2
+            return [*bisect(part[:middle]), *bisect(part[middle:])] if middle else [{LOSS: math.nan}]
+
+        results = bisect(examples) if examples else []
+        losses = clip_losses(np.array([each[LOSS] for each in results])).tolist()
+        return [
+            {name: value for name, value in each.items() if not math.isnan(value)} | {LOSS: loss}
+            for each, loss in zip(results, losses, strict=True)
+        ]
 
     def run_self_test(self, adapter: Tensors, *, with_gradient: bool) -> None:
         """Raise the error of a model or device that fails on synthetic examples, and so would on all records.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -25,6 +25,10 @@ if TYPE_CHECKING:
 
     from tier_local.training.adapters import AttachedAdapter
 
+Scores = Mapping[str, float]
+"""A model's results for one example, by name."""
+LOSS, LOG_ODDS = "loss_nats", "log_odds"
+"""The score that every example has, and the one that it also has in a task with two labels."""
 ProgressCallback = Callable[[int, int], None]
 """Called with `(done, total)` after every step or batch and before every micro-batch. May raise."""
 
@@ -174,6 +178,29 @@ class ModelLoader(ABC, Generic[ExampleT]):
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
     ) -> TaskModel[ExampleT]:
         """Load the model onto a device. Raises `InvalidInputError` if it does not fit the task."""
+
+    def score_examples(
+        self,
+        model: Any,
+        adapter: Tensors,
+        examples: Sequence[ExampleT],
+        progress: ProgressCallback,
+        *,
+        generate: bool,
+        separately: bool,
+    ) -> Sequence[Scores]:
+        """Return each example's results for a validation; by default, only its loss.
+
+        Args:
+            model: The result of `load_model`.
+            adapter: The trained weights.
+            examples: At least one example.
+            progress: Called between batches.
+            generate: Whether to include the scores for which a language model must write a completion.
+            separately: Never put two examples into one batch.
+        """
+        losses = model.evaluate({"model": adapter}, examples, progress, separately=separately)
+        return [{LOSS: float(each)} for each in losses["model"]]
 
     def load_sharded_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None

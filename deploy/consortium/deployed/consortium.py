@@ -21,7 +21,8 @@ from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing, is_stagnant
-from contracts.task.parent import read_parent
+from contracts.task.parent import Parent, read_parent
+from contracts.validation.results import Validation
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.federations import start_hospitals
@@ -39,6 +40,7 @@ from tier_global.node.config import NodeConfig
 from tier_local.files import mmap_copy
 
 INVITE_TTL_S = 3_600
+_VALIDATION_TIMEOUT_S = 3_600
 
 
 class InnerMode(StrEnum):
@@ -102,6 +104,34 @@ class DeployedConsortium:
         with show_step(self.console, "Verifying every round"):
             self.hub.run_command(*self.hub.verify_arguments(task))
 
+    def validate(self, model: Parent) -> Validation:
+        """Run `validate_task` for the task whose latest model this is."""
+        return self.validate_task(
+            max(each.task for each in self.hub.client.tasks() if each.parent_digest == model.digest)
+        )
+
+    def validate_task(self, task: int) -> Validation:
+        """Have every network validate a task's latest model, unless it has, and return the hub's result."""
+        hub = self.hub
+        with show_step(self.console, "Validating the model at the hospitals"):
+            for name in self.consortium.networks:
+                hub.supervisor.run(
+                    f"node-validate-{name}",
+                    [
+                        BIN / "collegium",
+                        "node",
+                        "validate",
+                        str(task),
+                        "--config",
+                        hub.layout.node_settings(name),
+                    ],
+                    timeout_s=_VALIDATION_TIMEOUT_S,
+                    host=self.hosts.network(name),
+                )
+        if (validation := hub.client.validation(task)) is None:
+            raise ConsortiumError(f"the hub has no validation of task {task}; see {hub.layout.logs}")
+        return validation
+
     def create_task(self) -> int:
         """Create the task on chain, collect approvals and any funds, and return its number."""
         hub, layout, built = self.hub, self.hub.layout, self.consortium.task
@@ -116,7 +146,7 @@ class DeployedConsortium:
             self.approve_task(task)
             if terms.has_money:
                 hub.supervisor.wait_for(
-                    lambda: len(hub.client.task(task).approved) == len(self.nodes),
+                    lambda: len(hub.client.task(task).approved) == len(self.consortium.training_folders),
                     "the approvals",
                     COMMAND_TIMEOUT_S,
                 )
@@ -125,7 +155,7 @@ class DeployedConsortium:
 
     def approve_task(self, task: int) -> None:
         """Make each network's node sign its approval of a task and submit it to the hub."""
-        for name in self.consortium.networks:
+        for name in self.consortium.training_folders:
             self.hub.supervisor.run(
                 f"node-approve-{name}",
                 [
@@ -267,7 +297,8 @@ def build_network_table(consortium: Consortium, name: str, inner: InnerMode) -> 
     if inner is InnerMode.SIMULATOR:
         return consortium.networks[name].model_dump(mode="json", exclude_none=True)
     policies = consortium.read_policies(name)
-    return {"sites": [{"name": site, "policy_digest": policy.digest} for site, policy in policies.items()]}
+    sites = (each.model_dump(include={"name", "validates_only"}) for each in consortium.networks[name].sites)
+    return {"sites": [each | {"policy_digest": policies[each["name"]].digest} for each in sites]}
 
 
 def _create_ordered_keys(layout: RunLayout, networks: Collection[str]) -> dict[str, str]:

@@ -94,5 +94,6 @@ def _pin_peers(consortium: Consortium, network: str, fingerprints: Mapping[str, 
     """Replace the simulated keys in the hospitals' policies with those of their certificates."""
     for hospital, policy in consortium.read_policies(network).items():
         if policy.peers:
-            fields = policy.model_dump(mode="json", by_alias=True) | {"peers": fingerprints}
+            peers = {name: fingerprints[name] for name in policy.peers}
+            fields = policy.model_dump(mode="json", by_alias=True) | {"peers": peers}
             write_policy(consortium.layout.policy_file(network, hospital), fields)

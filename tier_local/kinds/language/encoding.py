@@ -86,6 +86,11 @@ class Example:
         """The number of tokens."""
         return len(self.input_ids)
 
+    def split_last_turn(self) -> tuple[NDArray[np.int32], NDArray[np.int32]]:
+        """Return the token ids before the last completion, and those of that completion."""
+        *_, start, stop = np.flatnonzero(np.diff(self.loss_mask, prepend=False, append=False))
+        return self.input_ids[:start], self.input_ids[start:stop]
+
     def to_bytes(self) -> bytes:
         """Serialize the example with a length prefix, for hashing a dataset."""
         header = f"{len(self.input_ids)} {self.stratum}\n".encode()

@@ -39,13 +39,13 @@ from tier_local.kinds.language.model import CausalLmModel
 from tier_local.kinds.language.objectives import NextTokenObjective
 from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
-from tier_local.kinds.metrics import compute_text_metrics, decode_logits
+from tier_local.kinds.metrics import compute_text_metrics, decode_logits, score_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model, require_precision
 from tier_local.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.task_model import ProgressCallback, ShardedModel
+from tier_local.training.task_model import LOSS, ProgressCallback, Scores, ShardedModel
 
 
 class CausalLm(TaskKind[Example]):
@@ -225,6 +225,46 @@ class CausalLm(TaskKind[Example]):
         if isinstance(self.data, ChatData):
             return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
         return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())}
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Add the scores of a chat model's completions."""
+        if not isinstance(self.data, ChatData):
+            return super().list_scores()
+        label_sets = {"f1": 1.0} if self.data.multi_label else {}
+        return {**label_sets, "chrf": 100.0, "exact_match": 1.0, **super().list_scores()}
+
+    def score_examples(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors,
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        generate: bool,
+        separately: bool,
+    ) -> Sequence[Scores]:
+        """Score the labels' probabilities, or the loss and a greedy completion of the last turn."""
+        if self.data.labels:
+            rows = torch.from_numpy(model.classify(adapter, examples, progress, separately=separately))
+            pairs = zip(rows, (each.stratum for each in examples), strict=True)
+            return [{**score_logits(row, label), LOSS: -float(row[label])} for row, label in pairs]
+        losses = super().score_examples(
+            model, adapter, examples, progress, generate=False, separately=separately
+        )
+        if not (generate and isinstance(self.data, ChatData)):
+            return losses
+        scores = list(map(dict, losses))
+        fitting = [index for index, each in enumerate(examples) if each.length <= self.data.max_tokens]
+        for batch in filter(None, [[each] for each in fitting] if separately else [fitting]):
+            prompts, references = zip(*(examples[index].split_last_turn() for index in batch), strict=True)
+            limits = list(
+                map(min, map(self._count_free_tokens, prompts), (2 * len(each) for each in references))
+            )
+            completions = self._complete(model, adapter, prompts, limits, progress)
+            for index, completion, tokens in zip(batch, completions, references, strict=True):
+                reference = self.tokenizer.decode(tokens, skip_special_tokens=True).strip()
+                scores[index] |= self.metrics(np.array([completion], object), np.array([reference], object))
+        return scores
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
         """Find the prompt, or the messages."""

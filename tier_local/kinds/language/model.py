@@ -172,10 +172,15 @@ class CausalLmModel(TaskModel[Example]):
         }
 
     def classify(
-        self, adapter: Tensors | None, examples: Sequence[Example], progress: ProgressCallback
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
     ) -> NDArray[np.float64]:
         """Return the log-probabilities of a classification task's labels, `(B, S)`."""
-        (accumulator,) = self._run({"model": adapter}, examples, progress, separately=False).values()
+        (accumulator,) = self._run({"model": adapter}, examples, progress, separately=separately).values()
         return accumulator.score_labels(examples)
 
     def _run(

@@ -22,6 +22,7 @@ from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from contracts.task.defaults import Settings
+from contracts.validation.statistics import MetricName
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.metrics import METRIC_NAMES
@@ -30,6 +31,7 @@ from tier_local.kinds.sample import parse_data
 from tier_local.kinds.sandboxed.channel import KindChannel
 from tier_local.plugins.store import Plugin
 from tier_local.training.adapters import AttachedAdapter
+from tier_local.training.task_model import Scores
 from tier_local.training.token_budget import TokenBudget
 
 _RELATIVE_PATH = re.compile(r"(\w[\w.+\- ]{0,199}/){0,8}\w[\w.+\- ]{0,199}", re.ASCII)
@@ -43,6 +45,7 @@ _T = TypeVar("_T")
 class _Description(BaseModel):
     bins: dict[_Name, list[_Name]]
     proportions: tuple[str, ...]
+    scores: Annotated[dict[MetricName, Annotated[float, Field(gt=0, le=1e20)]], Field(max_length=20)]
 
 
 class SandboxedKind(ModuleKind[Any]):
@@ -59,7 +62,7 @@ class SandboxedKind(ModuleKind[Any]):
         self._channel = KindChannel(plugin, data, model_folder, shows_messages=shows_messages)
         # Asked once, before the plugin has seen a record, because statistics publish the bins' names.
         description = self._channel.call("describe", _Description.model_validate)
-        self._bins = description.bins
+        self._bins, self._scores = description.bins, description.scores
         self.proportions = description.proportions  # type: ignore[misc] # each plugin has its own
 
     def require_fits(self, spec: TaskSpec) -> None:
@@ -116,6 +119,14 @@ class SandboxedKind(ModuleKind[Any]):
             sanitize_line(name) if self._may_show(name) else f"metric_{number}": value
             for number, (name, value) in enumerate(metrics.items(), 1)
         }
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Return the scores whose means a validation reports."""
+        return self._scores
+
+    def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
+        """Return one example's scores."""
+        return self._channel.call("score", _METRICS.validate_python, outputs=outputs.numpy(), example=example)
 
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
         """Return the columns of `collegium predict` for one example."""

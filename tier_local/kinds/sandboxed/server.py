@@ -60,7 +60,7 @@ class KindServer:
     def describe(self) -> _Fields:
         """Import the kind, and return what depends on no record."""
         bins = {feature: list(names) for feature, names in self._kind.list_bins().items()}
-        return {"bins": bins, "proportions": self._kind.proportions}
+        return {"bins": bins, "proportions": self._kind.proportions, "scores": dict(self._kind.list_scores())}
 
     def require_fits(self, spec: str) -> None:
         """See `TaskKind`."""
@@ -97,6 +97,11 @@ class KindServer:
         """See `ModuleKind`."""
         metrics = self._kind.metrics(torch.from_numpy(outputs), torch.from_numpy(targets))
         return {name: float(value) for name, value in metrics.items()}
+
+    def score(self, outputs: NDArray[Any], example: _Fields) -> dict[str, float]:
+        """See `ModuleKind`."""
+        scores = self._kind.score(torch.from_numpy(outputs), ArrayExample(**example))
+        return {name: float(value) for name, value in scores.items()}
 
     def decode(self, outputs: NDArray[Any], example: _Fields) -> str:
         """See `ModuleKind`."""

@@ -16,7 +16,7 @@ from pydantic import ValidationError
 from collegium.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpecError
-from contracts.job import JobKind
+from contracts.job import GrantedUse
 from contracts.protocol.terms import DAY_S, DEFAULT_ROUNDS, MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -26,7 +26,7 @@ from tier_local.site.policy.schema import MAX_POLICY_BYTES, Dataset, Grant, Poli
 
 OFFERED_TASKS_FOLDER = "offered-tasks"
 MAX_OFFERED_TASKS = 16
-DEFAULT_USES: tuple[JobKind, ...] = ("train", "evaluate")
+DEFAULT_USES: tuple[GrantedUse, ...] = ("train", "evaluate", "statistics")
 DEFAULT_DAYS, MAX_DAYS = 90, 730
 
 

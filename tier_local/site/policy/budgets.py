@@ -25,6 +25,7 @@ _RESULT_USES: dict[str, JobKind] = {
     "gradient": "train",
     "loss_sums": "evaluate",
     "statistics": "statistics",
+    "validation": "validate",
 }
 
 
@@ -60,11 +61,11 @@ def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, 
 
 
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
-    """Return how many updates, votes or statistics a grant of this many rounds permits."""
-    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTES_PER_ATTEMPT, "statistics": 1}
+    """Return how many updates, votes, statistics or validations a grant of this many rounds permits."""
+    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTES_PER_ATTEMPT}
     # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
     repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
-    return (rounds + repeats) * per_attempt[use]
+    return (rounds + repeats) * per_attempt.get(use, 1)
 
 
 def require_granted_result(

@@ -259,7 +259,7 @@ class ConsentLedger:
         self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
 
     def claim_units(self, task_digest: str, use: JobKind, unit_ids: Sequence[bytes]) -> list[bool]:
-        """Reserve patients or records for a private task's training or for its votes, whichever asks first.
+        """Reserve patients or records for a private task's training, votes or tests, whichever asks first.
 
         Returns:
             For each of `unit_ids`, whether it is reserved for `use`.

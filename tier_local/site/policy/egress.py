@@ -55,6 +55,7 @@ PayloadKind = Literal[
     "metrics",
     "loss_sums",
     "statistics",
+    "validation",
     "masking_key",
     "dry_run",
     "refusal",

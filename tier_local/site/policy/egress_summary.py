@@ -25,6 +25,7 @@ _KINDS: Mapping[str, EgressKind] = {
     "gradient": "update",
     "metrics": "metrics",
     "statistics": "metrics",
+    "validation": "metrics",
     "loss_sums": "scores",
     "refusal": "refusal",
     "failure": "failure",

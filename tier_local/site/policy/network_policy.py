@@ -16,7 +16,9 @@ def build_network_policy(network: Network) -> NetworkPolicy:
     Raises:
         PolicyRefusalError: A hospital's policy cannot be read.
     """
-    return NetworkPolicy(sites={site.name: _site_policy_digest(site) for site in network.sites})
+    # A hospital that joins only to validate must not end the approvals of running tasks.
+    sites = network.select_training_sites().sites
+    return NetworkPolicy(sites={site.name: _site_policy_digest(site) for site in sites})
 
 
 def pin_approved_policies(network: Network, digest: str | None) -> Network:

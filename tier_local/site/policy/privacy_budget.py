@@ -45,8 +45,13 @@ from tier_local.site.policy.schema import ROOT_DATASET, Policy
 
 RESTORED_FILE = "restored-from-backup"
 _NEEDS_RECOVERY = Mark("needs-recovery", 0, ZERO_DIGEST)
-_USES: dict[JobKind, str] = {"train": "steps", "evaluate": "votes", "statistics": "statistics jobs"}
-_RESULT_KINDS = ("adapter", "gradient", "loss_sums", "statistics")
+_USES: dict[JobKind, str] = {
+    "train": "steps",
+    "evaluate": "votes",
+    "statistics": "statistics jobs",
+    "validate": "validations",
+}
+_RESULT_KINDS = ("adapter", "gradient", "loss_sums", "statistics", "validation")
 
 
 class TaskBudget(Privacy):

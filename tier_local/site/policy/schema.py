@@ -31,7 +31,7 @@ from pydantic import (
 
 from collegium.system.text_file import decode_text
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
-from contracts.job import Destination, JobKind, OtherDestination
+from contracts.job import Destination, GrantedUse, JobKind, OtherDestination
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
@@ -94,7 +94,7 @@ class Grant(_PolicyModel):
     """The approval of one task: on which records, for what, how much and until when."""
 
     dataset: DatasetName
-    uses: Annotated[tuple[JobKind, ...], Field(min_length=1, max_length=3)]
+    uses: Annotated[tuple[GrantedUse, ...], Field(min_length=1, max_length=3)]
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """Includes the rounds under earlier grants for the task. `budgets` derives the limits on results."""
     expires_unix_s: Annotated[int, Field(ge=0, le=10**11)]
@@ -373,9 +373,9 @@ def _find_grant_refusals(
             Rule.EXPIRED,
             f"the task's approval expired on {format_unix_time(grant.expires_unix_s)}; approve it again",
         )
-    if use not in grant.uses:
+    if (needed := "statistics" if use == "validate" else use) not in grant.uses:
         yield PolicyRefusalError(
-            Rule.DATASETS, f"the task is not approved for '{use}'; approve it again, and add `--use {use}`"
+            Rule.DATASETS, f"the task is not approved for '{use}'; approve it again, and add `--use {needed}`"
         )
     if refusal := find_privacy_refusal(
         policy.privacy, grant.dataset, policy.get_dataset(grant.dataset), spec

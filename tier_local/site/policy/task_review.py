@@ -91,6 +91,11 @@ def describe_task(spec: TaskSpec) -> list[str]:
             ),
         ),
         ("Statistics", "rounded counts by label and feature, for the hub, if you grant that use"),
+        (
+            "Validation",
+            "with the same use: a model's results on groups of your test and held-out patients, or of all "
+            "patients if you grant no other use. Your network's server sees them, and the hub their sum",
+        ),
     ]
     if (privacy := spec.privacy) is not None:
         rows = list(
@@ -108,13 +113,18 @@ def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) ->
         "held-out losses; all with noise",
         "Statistics": "noisy counts by label and feature, for the hub, if you grant that use",
         "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
-        f"{privacy.max_steps} steps and {privacy.max_votes} votes; your site recomputes and enforces this",
+        f"{privacy.max_steps} steps, {privacy.max_votes} votes and {privacy.max_validations} validations; "
+        "your site recomputes and enforces this",
     }
 
 
 def describe_grant(spec: TaskSpec, grant: Grant) -> list[str]:
     """Return lines that say what a grant permits a task."""
-    results = {"train": "updates", "evaluate": "votes", "statistics": "sets of statistics"}
+    results = {
+        "train": "updates",
+        "evaluate": "votes",
+        "statistics": "sets of statistics and as many validations",
+    }
     limits = ", ".join(
         f"{count_granted_results(spec, grant.rounds, use)} {results[use]}" for use in grant.uses
     )

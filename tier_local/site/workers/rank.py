@@ -210,6 +210,7 @@ class Worker:
     compute_gradient = partialmethod(_run, "compute_gradient")
     evaluate = partialmethod(_run, "evaluate")
     evaluate_per_example = partialmethod(_run, "evaluate_per_example")
+    score = partialmethod(_run, "score")
 
     def _save_checkpoint(self, state: TrainingState) -> None:
         wire.send(self._site, ["checkpoint", state])

@@ -17,7 +17,7 @@ from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.settings import Strategy
 from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.scoring import StratumSums
-from tier_local.training.task_model import AnyExample, ProgressCallback
+from tier_local.training.task_model import AnyExample, ProgressCallback, Scores
 from tier_local.training.token_budget import TokenBudget
 from tier_local.training.training_state import SaveCallback, TrainingState
 
@@ -157,6 +157,13 @@ class RemoteLearner:
         """Return each example's loss like `Learner.evaluate_per_example`, divided among the workers."""
         arguments = {"adapters": adapters, "separately": separately}
         return dict(self._call("evaluate_per_example", examples, arguments, progress, (0, len(examples))))
+
+    def score(
+        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback, generate: bool
+    ) -> Sequence[Scores]:
+        """Return the results of `Learner.score`. Every worker computes all, which keeps shards in step."""
+        arguments = {"adapter": adapter, "generate": generate}
+        return list(self._call("score", examples, arguments, progress, (0, len(examples))))
 
     def _call(
         self,

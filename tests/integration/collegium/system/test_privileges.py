@@ -395,7 +395,7 @@ def test_root_refuses_a_users_path_within_a_text_option(
             InvalidInputError,
         ),
         (lambda: model_cache.resolve_source(str(model), root_folder / "roots/cache"), InvalidInputError),
-        (lambda: inner_cli.parse_named_files([f"new={theirs}"], "--adapter", ()), InvalidInputError),
+        (lambda: inner_cli.parse_named_files([f"new={theirs}"], "--compare"), InvalidInputError),
         (lambda: inputs.read_json_object(theirs), CommandError),
         (lambda: open_source(str(root_folder / "users")), ArtifactSourceError),
         (load_ssl_context, CaBundleError),

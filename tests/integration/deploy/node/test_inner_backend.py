@@ -14,7 +14,7 @@ from contracts.task import TaskSpec
 from deploy.node.inner_backend import LocalTierBackend
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.node_settings import set_settings
-from tier_global.cli.status_query import open_status_query
+from tier_global.cli.sandboxed_calls import open_status_query
 from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_inner_process, load_inner_backend

@@ -79,7 +79,7 @@ def test_statistics_need_the_hospitals_consent(site: Site, table: DraftedTask) -
     site.run("waive", "stays", "--revoke")
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.PRIVACY
     site.run("waive", "stays", "--yes")
-    site.run("approve", "--spec", table.file, "--yes", "--dataset", "stays")
+    site.run("approve", "--spec", table.file, "--yes", "--dataset", "stays", "--use=train", "--use=evaluate")
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.DATASETS
 
 

@@ -13,12 +13,16 @@ from torch import Tensor, nn
 import collegium
 from collegium.testing import KindCheckError, check_kind
 from contracts.task.tags import BUILTIN_TAGS
+from contracts.validation.results import Validation
 from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.kind_data import save_tiny_encoder
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
+from tier_local.network import Network, Site
 from tier_local.plugins.authoring import create_project
+from tier_local.runners.commands import validate_adapter
+from tier_local.tasks.check import write_split
 
 POISSON = REPOSITORY / "examples/poisson-kind/collegium_poisson.py"
 VISITS = [{"risk": n / 50, "target": n // 20} for n in range(100)]
@@ -61,6 +65,23 @@ def test_builtin_kind_passes(kind: str, tmp_path: Path) -> None:
     )
     assert task.spec.data.kind == kind
     check_kind(task, rows, steps=8)
+    check_validation(task, rows, tmp_path)
+
+
+def check_validation(task: collegium.Task, rows: kind_data.Rows, folder: Path) -> None:
+    """A hospital that only validates reports what the evaluator finds for the same records."""
+    built = task.build(folder / "task")
+    write_split(task.check(rows), folder / "records")
+    site = Site(name="one", data_folder=folder / "records", validates_only=True)
+    network = Network(name="north", sites=(site,), model_cache=task.model_cache)
+    report = validate_adapter(network, built.spec, built.adapter_file, folder / "out")
+    found = Validation.combine({"north": report}).overall.metrics
+    run = collegium.Run.load(built.folder, task.model_cache)
+    exact = run.evaluate(rows, columns=task.columns, intervals=False).models["federated"]
+    shared = found.keys() & exact.keys()
+    assert shared - {"loss_nats"} or task.spec.data.kind == "text"
+    for name in shared - {"chrf"}:
+        assert found[name].value == pytest.approx(exact[name].value, rel=0.02, abs=0.05), name
 
 
 @pytest.mark.slow

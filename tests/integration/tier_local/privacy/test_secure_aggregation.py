@@ -266,9 +266,7 @@ def test_a_result_stays_masked_if_consent_changes_after_training(
     assert not any(isinstance(row.entry, UnmaskingEvent) for row in read_rows(hospital.state))
 
 
-def test_two_sites_and_reports_by_site_are_rejected(network: SimulatedNetwork) -> None:
-    with pytest.raises(InvalidInputError):
-        network.cross_evaluate({"initial": network.initial})
+def test_two_sites_are_rejected(network: SimulatedNetwork) -> None:
     network.configure(SITES[:2])
     with pytest.raises(InvalidInputError):
         network.train()

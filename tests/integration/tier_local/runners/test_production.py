@@ -21,6 +21,7 @@ from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 from safetensors.numpy import load_file
 
 from contracts.protocol.network_policy import NetworkPolicy
+from contracts.validation.results import VALIDATION_FILE, Validation
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN
 from tests.support.federation import (
@@ -37,7 +38,7 @@ from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import changed
-from tier_local.data.records import HELDOUT_FILE, read_records
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
@@ -213,24 +214,24 @@ def test_deployed_workflows_and_scripts_match_the_simulator(
 
 
 @pytest.mark.usefixtures("permit")
-def test_deployed_cross_site_evaluation_follows_each_policy(
+def test_deployed_validation_sums_the_hospitals_test_records(
     federation: Federation, simulated: Path, tmp_path: Path
 ) -> None:
-    federation.change_policy("hospital-2", destinations=["site_report"])
     world, network = federation.world, federation.network_file("deployed.json")
-    files = {"new": simulated / "adapter.safetensors", "old": world.initial_adapter_file}
-    models = [f"--adapter={name}={file}" for name, file in files.items()]
-    options = ["--spec", world.spec_file, "--network", network, *models, "--out", tmp_path]
-    subprocess.run([BIN / "collegium", "node", "cross-evaluate", *options], check=True)
-    refusing, consenting = report_in(tmp_path)["sites"].values()
-    assert (refusing["rule"], consenting["records"]) == ("destinations", 8)
+    spec, file, test = world.spec, simulated / "adapter.safetensors", world.hospital(1) / HELDOUT_FILE
+    (own := world.hospital(2) / TEST_FILE).write_bytes(test.read_bytes())
+    options = ["--spec", world.spec_file, "--network", network, "--adapter", file, "--out", tmp_path]
+    try:
+        subprocess.run([BIN / "collegium", "node", "validate-adapter", *options], check=True)
+    finally:
+        own.unlink()
+    found = Validation.model_validate_json((tmp_path / VALIDATION_FILE).read_bytes())
+    assert (found.sites, found.overall.records) == (2, 8)
 
-    spec, adapters = world.spec, {name: load_file(file) for name, file in files.items()}
     kind = load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache))
-    examples = kind.encode(read_records(world.hospital(2) / HELDOUT_FILE, spec.data)).examples
-    results = Learner(kind, spec, 1).evaluate_per_example(adapters, examples, lambda *_: None)
-    expected = {name: each.mean() for name, each in results.items()}
-    assert consenting["losses_nats"] == pytest.approx(expected, abs=0.01)
+    examples = kind.encode(read_records(test, spec.data)).examples
+    losses = Learner(kind, spec, 1).evaluate_per_example({"new": load_file(file)}, examples, lambda *_: None)
+    assert found.overall.metrics["loss_nats"].value == pytest.approx(losses["new"].mean(), abs=0.01)
 
 
 def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulator(

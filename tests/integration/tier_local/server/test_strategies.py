@@ -1,4 +1,4 @@
-"""Cyclic training, swarm learning and cross-site evaluation, under the hospitals' policies."""
+"""Cyclic training and swarm learning, under the hospitals' policies."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -222,18 +222,3 @@ def test_even_a_stolen_certificate_key_neither_reads_nor_forges_a_jobs_updates(t
     for reader, message in ((recipient, forged), (false_recipient, genuine)):
         with pytest.raises(InnerRoundError):
             reader.decrypt("a", "", message, tmp_path)
-
-
-def test_cross_site_evaluation_has_a_row_for_each_site_that_consents(tmp_path: Path) -> None:
-    reversed_ages = [row | {"age": 120 - row["age"]} for row in ROWS[0]]
-    network = SimulatedNetwork(tmp_path, [ROWS[2], reversed_ages, ROWS[1]])
-    network.train()
-    models = {"trained": network.trained, "initial": network.initial}
-    with pytest.raises(SiteRefusalError):
-        network.cross_evaluate(models)
-
-    network.permit("hospital-1", "hospital-2", destinations=["site_report"])
-    usual, unusual, silent = network.cross_evaluate(models).sites.values()
-    assert usual.losses_nats["trained"] < usual.losses_nats["initial"] < unusual.losses_nats["trained"]
-    assert (usual.records, unusual.records, silent.records, silent.rule) == (90, 40, 0, "destinations")
-    assert not network.list_egress("hospital-3", "loss_sums")

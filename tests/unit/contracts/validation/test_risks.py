@@ -40,6 +40,13 @@ def test_metrics_of_single_records_equal_the_references(decimals):
     assert (prevalence.low, prevalence.high) == pytest.approx(wilson)
 
 
+def test_accuracy_and_loss_equal_the_references():
+    table = RiskTable.from_records(*(drawn := draw(2000)))
+    risks, events = expit(drawn[0]), drawn[1]
+    assert table.compute_accuracy().value == pytest.approx(reference.accuracy_score(events, risks > 0.5))
+    assert table.compute_loss().value == pytest.approx(reference.log_loss(events, risks))
+
+
 def test_curves_equal_the_references():
     log_odds, events = draw(2000)
     risks, curves = expit(log_odds), RiskTable.from_records(log_odds, events).compute_curves()

@@ -10,7 +10,8 @@ import pytest
 
 from contracts.adapter.manifest import Manifest, TensorSpec
 from tests.support.task_specs import document
-from tier_local.cli.jobs import node_app
+from tier_local.cli.jobs import node_app, parse_named_files
+from tier_local.errors import InvalidInputError
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Return a function that runs the command, expects bad input, and returns the error line."""
 
     def run(*arguments: object) -> str:
-        assert node_app(["cross-evaluate", *map(str, arguments)], standalone_mode=False) == 2
+        assert node_app(["validate-adapter", *map(str, arguments)], standalone_mode=False) == 2
         output = capsys.readouterr()
         assert output.out == ""
         assert output.err.startswith("error: ")
@@ -40,7 +41,7 @@ def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Pat
     absent = tmp_path / "absent"
     network = {"name": "aurora", "sites": [{"name": "one", "data_folder": "."}], "model_cache": "."}
     (file := tmp_path / "network.json").write_text(json.dumps(network))
-    rest = ("--adapter", f"one={absent}", "--out", tmp_path / "out")
+    rest = ("--adapter", absent, "--out", tmp_path / "out")
     assert f"the task spec {absent}" in run_invalid("--spec", absent, "--network", file, *rest)
     assert f"the network file {absent}" in run_invalid("--spec", spec_file, "--network", absent, *rest)
     assert f"the adapter {absent}" in run_invalid("--spec", spec_file, "--network", file, *rest)
@@ -48,14 +49,11 @@ def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Pat
 
 @pytest.mark.parametrize(
     "candidates",
-    [["all"], ["all="], ["=x"], ["a b=x"], ["parent=x"], ["all=x", "all=y"], ["../all=x"]],
+    [["all"], ["all="], ["=x"], ["a b=x"], ["all=x", "all=y"], ["../all=x"]],
 )
-def test_invalid_candidate_names_are_rejected(
-    run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path, candidates: list[str]
-) -> None:
-    options = [option for candidate in candidates for option in ("--adapter", candidate)]
-    files = ("--spec", spec_file, "--network", tmp_path, "--out", tmp_path)
-    assert repr(candidates[-1]) in run_invalid(*files, *options)
+def test_invalid_candidate_names_are_rejected(candidates: list[str]) -> None:
+    with pytest.raises(InvalidInputError):
+        parse_named_files(candidates, "--compare")
 
 
 def test_command_process_does_not_import_torch() -> None:

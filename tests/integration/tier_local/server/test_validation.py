@@ -1,0 +1,108 @@
+"""Federated validation under the hospitals' policies, from a site's reply to a simulation's result."""
+
+from pathlib import Path
+
+import pytest
+from sklearn.metrics import roc_auc_score
+
+import collegium
+from tests.support.kind_data import make_table, write_rows
+from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.replies import decode_refusal_rule, decode_success
+from tests.support.simulated_network import SimulatedNetwork
+from tier_local.privacy.accounting import Usage, compute_epsilon
+from tier_local.rules import Rule
+from tier_local.site.policy.approval import build_grant
+
+ROWS = make_table(400)
+
+
+@pytest.fixture(scope="module")
+def table(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    return DraftedTask(tmp_path_factory.mktemp("table"), "tabular-classification", ROWS)
+
+
+def count_tested(site: Site, task: DraftedTask) -> int:
+    return decode_success(site.request(task, "validate")).statistics.test.patients
+
+
+def grant(site: Site, task: DraftedTask, *uses: str) -> None:
+    site.hospital.approve_task(task.spec, build_grant("default", 5, uses))
+
+
+def test_the_grant_decides_who_is_tested(table: DraftedTask, tmp_path: Path) -> None:
+    (site := Site(tmp_path)).join(table)
+    tenth = len((tmp_path / "records/test.jsonl").read_text().splitlines())
+    assert count_tested(site, table) == tenth
+    grant(site, table, "statistics")
+    assert count_tested(site, table) == 400
+    site.hospital.withdraw([], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
+    assert count_tested(site, table) == 390
+    assert decode_refusal_rule(site.request(table, "train")) is Rule.DATASETS
+    grant(site, table, "train", "evaluate")
+    assert decode_refusal_rule(site.request(table, "validate")) is Rule.DATASETS
+
+
+def test_patients_who_trained_are_never_tested(table: DraftedTask, tmp_path: Path) -> None:
+    (site := Site(tmp_path)).join(table)
+    before = count_tested(site, table)
+    decode_success(site.request(table, "train"))
+    with (tmp_path / "records/test.jsonl").open("a") as file:
+        file.write((tmp_path / "records/train.jsonl").read_text())
+    site.run("waive", "default", "--yes")
+    grant(site, table, "statistics")
+    assert count_tested(site, table) == before
+
+
+@pytest.mark.slow
+def test_a_private_task_pays_for_two_validations(tmp_path: Path) -> None:
+    task = DraftedTask(tmp_path / "task", "tabular-classification", ROWS, ["--private"])
+    (site := Site(tmp_path / "site")).join(task)
+    first, second = (decode_success(site.request(task, "validate")).statistics for _ in range(2))
+    assert first.test.risks != second.test.risks
+    assert 0 < first.test.noise_variance < first.heldout.noise_variance
+    assert decode_refusal_rule(site.request(task, "validate")) is Rule.PRIVACY_BUDGET
+    decode_success(site.request(task, "evaluate"))
+    assert 7.5 < compute_epsilon(task.spec.privacy, Usage(statistics=2, validate=2)) <= 8
+
+
+def test_a_hospital_is_named_only_if_that_exposes_no_other(tmp_path: Path) -> None:
+    network = SimulatedNetwork(tmp_path, [ROWS] * 3)
+    for number, hospital in enumerate(network.hospitals.values(), 1):
+        rows = make_table(50 * number, seed=number)
+        write_rows(hospital.folder / "records/test.jsonl", ({"fields": row} for row in rows))
+    named = [list(network.validate(network.initial).hospitals)]
+    for name in network.hospitals:
+        network.permit(name, destinations=["site_report"])
+        named.append(list(network.validate(network.initial).hospitals))
+    assert named == [[], ["hospital-1"], ["hospital-2"], list(network.hospitals)]
+    assert len(network.list_egress("hospital-1", "validation")) == 4
+
+    network.permit("hospital-1", grants={})
+    report = network.validate(network.initial)
+    assert (report.statistics.sites, report.cohort.sites, report.absent_sites) == (2, 2, {"refused": 1})
+
+
+@pytest.mark.usefixtures("no_memory_limit")
+def test_a_simulation_validates_at_training_and_external_hospitals(tmp_path: Path) -> None:
+    def place(rows, regions):
+        return [row | {"region": regions[at % len(regions)]} for at, row in enumerate(rows)]
+
+    task = collegium.draft(ROWS, kind="tabular-classification", private=False, rounds=1, model_cache=tmp_path)
+    external = place(make_table(600, seed=1), ["north", "abroad"])
+    run = collegium.simulate(
+        task,
+        place(ROWS, ["north", "south"]),
+        network_column="region",
+        external=external,
+        out=tmp_path / "run",
+    )
+    assert run.rounds[0].proposals.keys() == {"north", "south"}
+    found = run.validation
+    assert (found.sites, found.external_sites, found.networks["north"].sites) == (4, 2, 2)
+    assert 620 < found.overall.patients < 660
+    abroad = external[1::2]
+    exact = roc_auc_score(
+        [each["label"] for each in abroad], [each["probability_yes"] for each in run.predict(abroad)]
+    )
+    assert found.networks["abroad"].result.metrics["auroc"].value == pytest.approx(exact, abs=0.01)

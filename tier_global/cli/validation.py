@@ -1,0 +1,150 @@
+"""Validation of a task's model at the network's hospitals: on request, and by itself when the task ends."""
+
+import logging
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from collegium.client.api import Client
+from collegium.client.errors import HubError
+from collegium.system.clock import Clock
+from collegium.system.files import atomic_write, locked_folder
+from collegium.system.retry import backoff_delay_s
+from contracts.errors import ProtocolError
+from contracts.job import Job
+from contracts.protocol.terms import DAY_S
+from contracts.protocol.views import TaskView
+from contracts.sanitize import sanitize_excerpt
+from contracts.validation.statistics import NetworkValidation
+from tier_global.cli.hub_link import connect_hub, verify_model
+from tier_global.errors import InnerJobError, TierGlobalError
+from tier_global.node.config import NodeConfig
+from tier_global.node.factory import build_hub_transport, connect_chain
+from tier_global.node.inner import InnerBackend
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.files import RoundFiles
+
+MAX_JOB_S = DAY_S
+RETRY_DAYS = 7
+"""How long after a task's end the node keeps trying to validate it."""
+_MIN_JOB_S = 3600
+_FIRST_BACKOFF_S, _MAX_BACKOFF_S = 60.0, 3600.0
+_REPORTS_FOLDER = "validations"
+
+log = logging.getLogger("collegium.node")
+
+
+def report_validation(
+    config: NodeConfig, backend: InnerBackend, task: int, sign_in: Callable[[], str], *, repeat: bool = False
+) -> NetworkValidation:
+    """Validate a task's latest model, send the hub the network's report, and return it.
+
+    The report is stored before it is sent, because a private task's budget pays for only a few.
+
+    Args:
+        config: The node's settings.
+        backend: Runs the job.
+        task: The task's number.
+        sign_in: Returns an operator token.
+        repeat: Ask the hospitals even if there is a report about this model.
+
+    Raises:
+        InnerJobError: No hospital validated the model, or fewer than before.
+        TierGlobalError: The chain cannot be read, or the model does not descend from true aggregates.
+        HubError: The hub is unreachable or rejects a request.
+    """
+    state, folder = connect_chain(config).task(task), config.state_folder / _REPORTS_FOLDER / str(task)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with locked_folder(folder):
+        file = folder / f"{state.parent_digest}.json"
+        report = earlier = NetworkValidation.model_validate_json(file.read_bytes()) if file.exists() else None
+        if report is None or repeat:
+            # After a crash, the network's server recognizes the first job by its purpose.
+            purpose = secrets.token_hex(16) if earlier else f"validation:{task}"
+            report = _run_job(config, backend, task, state, sign_in(), purpose)
+            if earlier and (sites := report.statistics.sites) < earlier.statistics.sites:
+                raise InnerJobError(f"only {sites} hospital(s) took part, so the earlier report stays")
+            atomic_write(file, report.model_dump_json().encode(), is_private=True)
+        with Client(config.hub_url, sign_in(), transport=build_hub_transport(config)) as hub:
+            hub.report_validation(config.address, task, report)
+    return report
+
+
+def _run_job(
+    config: NodeConfig, backend: InnerBackend, task: int, state: TaskView, token: str, purpose: str
+) -> NetworkValidation:
+    verify_model(config, hub := connect_hub(config, token), task, state)
+    with TemporaryDirectory() as scratch:
+        spec = RoundFiles(Path(scratch), hub).spec(state.terms.spec_digest)
+        hub.download(state.parent_digest, model := Path(scratch, "model"), spec.parent_manifest.file_bytes)
+        job = Job(
+            kind="validate",
+            spec=spec,
+            parent_digest=state.parent_digest,
+            deadline_unix_s=time.time() + min(max(_MIN_JOB_S, state.terms.committing_s), MAX_JOB_S),
+            purpose=purpose,
+        )
+        return backend.validate(job, {state.parent_digest: model}, Path(scratch, "out"))
+
+
+class ValidationScheduler:
+    """Has the model of every task that the node approved validated when the task ends.
+
+    Args:
+        node: The node's address.
+        connect: Returns the view of the chain.
+        validate: Runs `report_validation` for a task. A restart repeats the call.
+        clock: The time source.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        connect: Callable[[], JsonRpcChainView],
+        validate: Callable[[int], None],
+        clock: Clock,
+    ) -> None:
+        self._node, self._connect, self._validate, self._clock = node, connect, validate, clock
+        self._finished: set[int] = set()
+        self._failures = Counter[str]()
+        self._retry_at_s: dict[str, float] = {}
+
+    def run_once(self) -> None:
+        """Validate the models that are due. Expected errors are logged, and retried with backoff."""
+        self._attempt("list the tasks to validate", self._check_tasks)
+
+    def _check_tasks(self) -> None:
+        for task in range(1, self._connect().read(int, "Tasks", "taskCount") + 1):
+            if task not in self._finished:
+                self._attempt(f"validate task {task}", partial(self._check_task, task))
+
+    def _check_task(self, task: int) -> None:
+        if not (state := self._connect().task(task)).is_over:
+            return
+        is_recent = self._clock.now_unix_s() < state.ended_unix_s + RETRY_DAYS * DAY_S
+        if (
+            is_recent
+            and self._node in state.approved
+            and state.parent_digest != state.terms.initial_adapter_digest
+        ):
+            log.info("validating the model of task %d", task)
+            self._validate(task)
+            log.info("reported the validation of task %d", task)
+        self._finished.add(task)
+
+    def _attempt(self, what: str, work: Callable[[], None]) -> None:
+        if self._clock.monotonic_s() < self._retry_at_s.get(what, 0):
+            return
+        try:
+            work()
+            del self._failures[what]
+        except (HubError, TierGlobalError, ProtocolError, OSError) as error:
+            reason = error.detail if isinstance(error, InnerJobError) else str(error)
+            log.warning("could not %s: %s", what, sanitize_excerpt(reason))
+            self._failures[what] += 1
+            backoff_s = backoff_delay_s(self._failures[what], _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
+            self._retry_at_s[what] = self._clock.monotonic_s() + backoff_s
