@@ -83,6 +83,7 @@ nav:
           - how-to/hospital-data.md
           - how-to/privacy.md
           - how-to/feasibility.md
+          - how-to/validation.md
           - how-to/simulate.md
           - how-to/survival.md
           - how-to/continue.md

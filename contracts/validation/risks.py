@@ -320,7 +320,7 @@ class RiskTable:
 
 
 def _sigmoid(log_odds: _Array) -> _Array:
-    return 1 / (1 + np.exp(-log_odds.clip(-50, 50)))
+    return np.asarray(1 / (1 + np.exp(-log_odds.clip(-50, 50))))
 
 
 def _shrink(value: float, error: float) -> float:

@@ -296,9 +296,8 @@ class TokenClassification(_FineTuned[TagOptions]):
         predicted = outputs[None, : targets.shape[1]].argmax(dim=2).where(targets >= 0, targets)
         # F1 is symmetric, but undefined if the second has no entity.
         pairs = (predicted, targets), (targets, predicted)
-        return {
-            "f1": float(np.fmax(*(compute_entity_metrics(*each, self.options.tags)["f1"] for each in pairs)))
-        }
+        one, other = (compute_entity_metrics(*each, self.options.tags)["f1"] for each in pairs)
+        return {"f1": float(np.fmax(one, other))}
 
     def fill_target(self, fields: Fields) -> Fields:
         """Give every word the first tag."""
