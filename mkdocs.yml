@@ -81,6 +81,7 @@ nav:
           - how-to/compliance-reports.md
       - Train and verify:
           - how-to/hospital-data.md
+          - how-to/data-dictionary.md
           - how-to/privacy.md
           - how-to/feasibility.md
           - how-to/validation.md

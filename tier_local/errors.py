@@ -69,6 +69,14 @@ class InvalidInputError(InnerRoundError):
     exit_code = ExitCode.BAD_INPUT
 
 
+class DictionaryError(InvalidInputError):
+    """Data contradicts the task's data dictionary. The message has a line for each column and its remedy."""
+
+    def for_operator(self) -> CommandError:
+        """Return the message with a code of its own."""
+        return CommandError(str(self), code="contradicts_dictionary", exit_code=self.exit_code)
+
+
 class RecordsTooLongError(InvalidInputError):
     """Many of a classifier's texts exceed `max_tokens`, and the user must choose what becomes of them."""
 

@@ -32,7 +32,9 @@ from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
 from contracts.validation.results import VALIDATION_FILE, Validation
 from tier_local.data.cells import has_value, parse_text
+from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.data.layout import Header, Layout, get_nested
+from tier_local.data.mapping import SiteMapping, TomlSource
 from tier_local.data.records import InvalidRecordError, Message, sample_evenly
 from tier_local.data.row_files import RowFile
 from tier_local.data.tables import DataSource, open_tables
@@ -270,6 +272,7 @@ class Run:
         data: DataSource,
         *,
         columns: Mapping[str, str] | None = None,
+        mapping: TomlSource | None = None,
         metrics: Mapping[str, Metric] | None = None,
         compare: Mapping[str, str | Path] | None = None,
         medical_set: str | None = None,
@@ -283,6 +286,7 @@ class Run:
         Args:
             data: Records of patients who were not in the training data: a file, a DataFrame or a Dataset.
             columns: The column for each role, where it differs from the training data's.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
             metrics: More metrics by name. Each is a function of two NumPy arrays with one row per record,
                 `(outputs, targets)`: logits and label indices, predictions and true values, or a chat
                 model's completions and the references.
@@ -310,9 +314,10 @@ class Run:
         files |= {name: each.file for name, each in others.items()}
         rejected: list[str] = []
         if medical_set is None:
-            kind = self._kind
-            records = load_records(kind, data, {**self._contents.columns, **(columns or {})}, rejected.append)
-        elif columns or not isinstance(data, str | Path):
+            kind, own = self._kind, SiteMapping.load(mapping)
+            named = self._contents.columns | own.name_columns(columns)
+            records = load_records(kind, data, named, rejected.append, own)
+        elif columns or mapping or not isinstance(data, str | Path):
             raise InvalidInputError("a medical set is one file in its published format, and takes no columns")
         else:
             kind, records = load_exam(self._kind, medical_set, Path(data))
@@ -342,13 +347,19 @@ class Run:
         )
 
     def predict(
-        self, data: DataSource, *, columns: Mapping[str, str] | None = None, adapter: str | None = None
+        self,
+        data: DataSource,
+        *,
+        columns: Mapping[str, str] | None = None,
+        mapping: TomlSource | None = None,
+        adapter: str | None = None,
     ) -> list[dict[str, Any]]:
         """Apply a model to new records, which need no target.
 
         Args:
             data: A file, a DataFrame, a Dataset or a list of dicts.
             columns: The column for each role, where it differs from the training data's.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
             adapter: The model: `base`, or one of `adapters`. Default: `default_adapter`.
 
         Returns:
@@ -358,10 +369,15 @@ class Run:
         tensors = None if adapter == BASE else self.load_adapter(adapter)
         results: list[dict[str, Any]] = []
         examples = []
+        own = SiteMapping.load(mapping)
+        named, own = own.name_columns(columns), own.without(self.spec.data.subgroup_columns)
+        check = DictionaryCheck(self.spec.data, own.rules)
         for file in open_tables(data):
-            layout = self._kind.detect_input_layout(file, self._select_input_columns(file, columns or {}))
+            layout = self._kind.detect_input_layout(
+                file, self._select_input_columns(file, named) | own.absent
+            )
             patients = _read_patient_cells(file, layout)
-            for row in layout.read(file):
+            for row in check.read(file, layout):
                 try:
                     examples.append(self._kind.parse_input(layout, row.require_fields()))
                 except (InvalidRecordError, InvalidInputError) as reason:
@@ -370,6 +386,10 @@ class Run:
                     results.append(
                         {"patient": parse_text("patient", patients[row.number])} if patients else {}
                     )
+        contradictions, warnings = check.review()
+        refuse_contradictions(contradictions)
+        for warning in warnings:
+            print_status(f"warning: {warning}")
         if not examples:
             raise InvalidInputError(f"no record is usable; {results[0]['error']}")
         if unusable := len(results) - len(examples):

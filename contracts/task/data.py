@@ -2,6 +2,7 @@
 
 import json
 from abc import abstractmethod
+from collections.abc import Mapping
 from operator import not_
 from typing import Annotated, ClassVar, Literal, Self, get_args
 
@@ -105,6 +106,11 @@ class _LanguageData(_Data):
     too_long: Literal["skip", "cut", "split"] = "skip"
     trainer_roles: dict[ShortName, TrainerRole] = Field(default={}, max_length=64)
     columns: ClassVar[tuple[str, ...]] = ()
+    outcomes: ClassVar[tuple[str, ...]] = ()
+    event: ClassVar[None] = None
+    dictionary: ClassVar[Mapping[str, Column]] = {}
+    subgroups: ClassVar[Mapping[str, Subgroup]] = {}
+    subgroup_columns: ClassVar[tuple[str, ...]] = ()
 
     def _describe_records(self) -> list[tuple[str, str]]:
         rows = [] if self.system is None else [("System text", quote(self.system))]
@@ -244,7 +250,7 @@ class ModuleData(_Data):
     max_tokens: ClassVar[None] = None
     trainer_roles: ClassVar[None] = None
     # The same shapes can stand for other columns, scales or labels.
-    layout_keys = ("kind", "inputs", "target", "event", "labels", "options")
+    layout_keys = ("kind", "inputs", "target", "event", "labels", "dictionary", "options")
 
     @property
     def outcomes(self) -> tuple[str, ...]:

@@ -72,6 +72,7 @@ _COMMENTS = {
     "data.template": '"plain" joins the messages, for a model without a usable chat template',
     "data.max_tokens": "longer sequences need more memory",
     "data.stratum_weights": "probabilities hold for this mix; correct it if the sample is untypical",
+    "data.dictionary": 'hospitals must match this; add each unit = "…", and narrow the ranges',
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
     "training.epochs": "passes over a hospital's records per round",
@@ -275,7 +276,8 @@ def _list_paths(settings: Settings, prefix: str = "") -> Iterator[str]:
 
 def _format_table(table: Settings, prefix: str) -> Iterator[str]:
     def is_section(key: str, value: object) -> bool:
-        return isinstance(value, dict) and prefix.count(".") < 3 and prefix + key not in _INLINE_TABLES
+        is_inline = prefix + key in _INLINE_TABLES or prefix in ("data.dictionary.", "data.subgroups.")
+        return isinstance(value, dict) and prefix.count(".") < 3 and not is_inline
 
     for key, value in sorted(table.items(), key=lambda item: is_section(*item)):
         path = prefix + _format_key(key)
@@ -294,7 +296,7 @@ def _format_key(key: str) -> str:
 def _format_value(value: object) -> str:
     if isinstance(value, dict):
         pairs = (f"{_format_key(key)} = {_format_value(part)}" for key, part in value.items())
-        return f"{{ {', '.join(pairs)} }}"
+        return f"{{ {', '.join(pairs)} }}" if value else "{}"
     if isinstance(value, list):
         return f"[{', '.join(map(_format_value, value))}]"
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -10,7 +10,7 @@ from collegium.cli.output import CommandGroup, CommandResult
 from contracts.protocol.terms import parse_term_assignments
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
-from tier_local.cli.common import CacheOption, TaskArgument, translate_local_errors
+from tier_local.cli.common import CacheOption, MappingOption, TaskArgument, translate_local_errors
 from tier_local.data.layout import parse_assignments
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
@@ -41,6 +41,7 @@ def simulate(
     deployed: Annotated[
         bool, typer.Option("--deployed", help="Start NVFlare, Flower, the hub and a chain, as the demo does.")
     ] = False,
+    mapping: MappingOption = None,
     column: Annotated[
         list[str] | None,
         typer.Option(
@@ -95,6 +96,7 @@ def simulate(
         data[0] if len(data) == 1 else data,
         site_column=columns.get("site"),
         network_column=columns.get("network"),
+        mapping=mapping,
         networks=networks,
         hospitals=hospitals,
         skew=skew,

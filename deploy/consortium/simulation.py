@@ -17,6 +17,7 @@ from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
 from deploy.consortium.poison import POISONING_BACKEND
+from tier_local.data.mapping import TomlSource
 from tier_local.data.records import TRAINING_FILE
 from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError
@@ -41,6 +42,7 @@ def simulate(
     *,
     site_column: str | None = None,
     network_column: str | None = None,
+    mapping: TomlSource | None = None,
     networks: int | None = None,
     hospitals: int | None = None,
     skew: float = 0.0,
@@ -75,6 +77,7 @@ def simulate(
         site_column: Names each row's hospital. Without `network_column`, each hospital is its own network.
             Default: the task's `site` column, unless you ask for a random partition.
         network_column: Names each row's network.
+        mapping: A mapping file, or its tables, for other names, units or spellings. Also for `external`.
         networks: The number of networks of a random partition by patient. Default: 3.
         hospitals: The number of hospitals among which each network's patients are divided at random.
             Default: 1, or 3 with secure aggregation.
@@ -114,7 +117,7 @@ def simulate(
     layout = RunLayout(_create_folder(out))
     with ExitStack() as on_error:
         on_error.callback(shutil.rmtree, layout.folder)
-        folders = _place_records(task, data, partitioner, site_column, network_column, layout.data)
+        folders = _place_records(task, data, partitioner, site_column, network_column, mapping, layout.data)
         alone = list(folders if baselines is True else baselines or ())
         if unknown := {*alone, *malicious} - folders.keys():
             raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(folders)}")
@@ -122,7 +125,7 @@ def simulate(
         if external is not None:
             site_column = site_column or task.columns.get("site")
             folders, validating = _add_external(
-                task, external, site_column, network_column, folders, layout.data
+                task, external, site_column, network_column, mapping, folders, layout.data
             )
         built, cache = task.build(layout.task), task.model_cache.resolve()
         approval = ApprovalOptions(accepts_initial_adapter=task.has_outside_start)
@@ -190,12 +193,15 @@ def _place_records(
     partitioner: Partitioner,
     site_column: str | None,
     network_column: str | None,
+    mapping: TomlSource | None,
     folder: Path,
 ) -> DataFolders:
     is_random = partitioner != Partitioner(seed=partitioner.seed)
     if isinstance(data, str | Path) and any(Path(data).glob(f"*/*/{TRAINING_FILE}")):
-        if is_random or site_column or network_column:
-            raise InvalidInputError(f"{data} is already partitioned: omit the options that partition data")
+        if is_random or site_column or network_column or mapping:
+            raise InvalidInputError(
+                f"{data} is already partitioned: omit the options that partition or map data"
+            )
         return find_hospitals(Path(data))
     if not (site_column or is_random):
         site_column = task.columns.get("site")
@@ -209,7 +215,7 @@ def _place_records(
         )
     if task.spec.training.secure_aggregation and not (site_column or partitioner.hospitals):
         partitioner = replace(partitioner, hospitals=MIN_MASKING_SITES)
-    checked, sites, networks = _check_rows(task, data, site_column, network_column)
+    checked, sites, networks = _check_rows(task, data, site_column, network_column, mapping)
     partition = partitioner.assign(checked.strata, checked.patients, sites, networks)
     sizes = (
         f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
@@ -219,14 +225,20 @@ def _place_records(
 
 
 def _check_rows(
-    task: Task, data: DataSource, site_column: str | None, network_column: str | None
+    task: Task,
+    data: DataSource,
+    site_column: str | None,
+    network_column: str | None,
+    mapping: TomlSource | None,
 ) -> tuple[CheckResult, Sequence[str], Sequence[str]]:
     """Return the usable rows, and each one's site and network where a column names them."""
     columns = [each for each in (site_column, network_column) if each]
-    by_column = {each: task.check(data, columns={"site": each}) for each in columns}
-    checked, *others = list(by_column.values()) or [task.check(data)]
+    by_column = {each: task.check(data, columns={"site": each}, mapping=mapping) for each in columns}
+    checked, *others = list(by_column.values()) or [task.check(data, mapping=mapping)]
     if any(each.lines != checked.lines for each in others):
         raise InvalidInputError(f"some rows have a value in only one of {site_column} and {network_column}")
+    for warning in checked.warnings:
+        print_status(f"warning: {warning}")
     if checked.rejected:
         print_status(
             f"only {len(checked.lines):,} rows are usable; `collegium check` shows what the others lack"
@@ -240,11 +252,12 @@ def _add_external(
     data: DataSource,
     site_column: str | None,
     network_column: str | None,
+    mapping: TomlSource | None,
     training: DataFolders,
     folder: Path,
 ) -> tuple[DataFolders, list[Path]]:
     """Write the records of the hospitals that only validate; return all folders, and theirs."""
-    checked, sites, networks = _check_rows(task, data, site_column, network_column)
+    checked, sites, networks = _check_rows(task, data, site_column, network_column, mapping)
     partition = Partitioner().assign(
         checked.strata, checked.patients, sites or [_EXTERNAL] * len(checked.lines), networks
     )

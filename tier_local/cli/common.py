@@ -25,6 +25,10 @@ ColumnOption = Annotated[
         "ROLE can also be one of the task's columns, or in a draft, inputs=A,B. Repeatable.",
     ),
 ]
+MappingOption = Annotated[
+    Path | None,
+    typer.Option(help="A TOML file that maps the data's names, units and spellings to the task's."),
+]
 CacheOption = Annotated[
     Path,
     typer.Option(
@@ -39,7 +43,7 @@ def translate_local_errors() -> Iterator[None]:
     try:
         yield
     except InnerRoundError as error:
-        raise CommandError(str(error), exit_code=error.exit_code) from error
+        raise error.for_operator() from error
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):
             raise

@@ -17,7 +17,13 @@ from pydantic_core import to_json
 from collegium.cli.output import CommandGroup, CommandResult, exit_on_error, print_status
 from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
-from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, translate_local_errors
+from tier_local.cli.common import (
+    CacheOption,
+    ColumnOption,
+    DataArgument,
+    MappingOption,
+    translate_local_errors,
+)
 from tier_local.errors import InvalidInputError
 from tier_local.files import DEFAULT_CACHE
 
@@ -65,6 +71,7 @@ def evaluate(
         ),
     ] = None,
     column: ColumnOption = None,
+    mapping: MappingOption = None,
     medical_set: Annotated[
         str | None, typer.Option(help="Read DATA as this public exam: pubmedqa, medmcqa, medqa or careqa.")
     ] = None,
@@ -92,6 +99,7 @@ def evaluate(
     evaluation = _load_run(run, model_cache, threads).evaluate(
         data,
         columns=parse_assignments(column or (), "--column"),
+        mapping=mapping,
         compare=parse_named_files(compare or (), "--compare"),
         medical_set=medical_set,
         limit=limit,
@@ -113,6 +121,7 @@ def predict(
         str | None, typer.Option(help=f"The model that predicts, or base. {_DEFAULT_MODEL}")
     ] = None,
     column: ColumnOption = None,
+    mapping: MappingOption = None,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
 ) -> CommandResult:
@@ -122,7 +131,9 @@ def predict(
     if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
         raise InvalidInputError(f"--out {out}: name a new file in a writable folder")
     columns = parse_assignments(column, "--column")
-    rows = _load_run(run, model_cache, threads).predict(data, columns=columns, adapter=adapter)
+    rows = _load_run(run, model_cache, threads).predict(
+        data, columns=columns, mapping=mapping, adapter=adapter
+    )
     if out is None:
         result = json.loads(to_json({"predictions": rows}, inf_nan_mode="null"))
         return CommandResult(result, sanitize_text(_format_csv(rows).removesuffix("\n")))

@@ -15,6 +15,7 @@ from tier_local.cli.common import (
     CacheOption,
     ColumnOption,
     DataArgument,
+    MappingOption,
     TaskArgument,
     translate_local_errors,
 )
@@ -41,6 +42,20 @@ def draft(
         typer.Option(
             metavar="NAME=VALUE",
             help="Set an option of --kind, or a language model's max_tokens or too_long. Repeatable.",
+        ),
+    ] = None,
+    dictionary: Annotated[
+        Path | None,
+        typer.Option(help="A TOML file with keys of the data dictionary, which replace the guesses."),
+    ] = None,
+    positive_label: Annotated[
+        str | None, typer.Option(help="Of two labels, the one whose risk is predicted.")
+    ] = None,
+    subgroup: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="COLUMN[=A,B]",
+            help="Validate by a column's categories (sex, sex=F,M) or cut points (age=65,80). Repeatable.",
         ),
     ] = None,
     one_row_per_person: Annotated[
@@ -106,12 +121,16 @@ def draft(
 
     if out.suffix != ".toml" or out.exists():
         raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
+    groups = parse_assignments([each if "=" in each else f"{each}=" for each in subgroup or ()], "--subgroup")
     task = drafting.draft(
         data,
         model,
         kind=kind,
         rounds=rounds,
         options={key: parse_cell(value) for key, value in parse_assignments(option, "--option").items()},
+        dictionary=dictionary,
+        positive_label=positive_label,
+        subgroups={name: _parse_groups(text) for name, text in groups.items()},
         one_row_per_person=one_row_per_person,
         private=private,
         epsilon=epsilon,
@@ -151,6 +170,7 @@ def check(
     task: TaskArgument,
     data: DataArgument,
     column: ColumnOption = None,
+    mapping: MappingOption = None,
     show: Annotated[
         int | None,
         typer.Option(min=1, help="Preview the real record at this line instead of a synthetic one."),
@@ -181,7 +201,7 @@ def check(
         raise InvalidInputError(f"--out would replace your {out / TEST_FILE}; choose another folder")
     detector, loaded = load_detector(presidio, print_status), Task.load(task, model_cache)
     terms = loaded.terms
-    checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress)
+    checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress, mapping=mapping)
     record, split = preview_record(loaded.load_kind(), checked, show), None
     if out is not None:
         # A private task groups records by patient. Only a site has a key for hashing their identifiers.
@@ -195,6 +215,15 @@ def check(
         title = "a synthetic record" if show is None else f"the record at {show}"
         text += f"\n{title}; the loss is computed on the text between ⟦ and ⟧:\n\n{record}\n"
     return CommandResult(report | {"shown": record, "tolerated_dishonest": terms.tolerated_dishonest}, text)
+
+
+def _parse_groups(text: str) -> list[float] | list[str]:
+    """Return cut points if all parts are numbers, and otherwise categories."""
+    parts = [part.strip() for part in text.split(",")] if text else []
+    try:
+        return list(map(float, parts))
+    except ValueError:
+        return parts
 
 
 def _print_progress(records: int) -> None:

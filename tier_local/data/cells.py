@@ -14,7 +14,7 @@ from tier_local.data.records import InvalidRecordError, is_plain_patient_id, nor
 
 _MISSING = ("", "na", "n/a", "?", ".")
 _NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
-_EVENTS = {"1": 1.0, "true": 1.0, "yes": 1.0, "0": 0.0, "false": 0.0, "no": 0.0, "": math.nan}
+EVENT_CODES = {"1": 1.0, "true": 1.0, "yes": 1.0, "0": 0.0, "false": 0.0, "no": 0.0, "": math.nan}
 _RARE_SPELLING = 0.1
 """A label's spelling is merged into the most common one if it is less frequent than this ratio."""
 _MAX_MAGNITUDE = 1e18
@@ -82,9 +82,9 @@ def parse_number(field: str, value: Any) -> float:
 
 def parse_event(field: str, value: Any) -> float:
     """Return 1 for an event, 0 for censoring, and NaN for an empty cell. Raises `InvalidRecordError`."""
-    if (text := parse_category(field, value).casefold()) not in _EVENTS:
+    if (text := parse_category(field, value).casefold()) not in EVENT_CODES:
         raise InvalidRecordError(field, "neither 1 for the event nor 0 for censoring")
-    return _EVENTS[text]
+    return EVENT_CODES[text]
 
 
 def parse_list(field: str, value: Any) -> list[Any]:

@@ -16,7 +16,7 @@ from tier_local.data.records import InvalidRecordError, normalize_patient_id
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 
-# These match the result of `_split_words`.
+# These match the result of `split_words`.
 _NUMBER = "(id|identifier|no|nr|num|number|nummer|key|uuid|ref|reference)"
 _PERSON = "(patient|patienten|pat|pt|person|subject|participant)"
 _OWN_NUMBER = re.compile(
@@ -34,7 +34,9 @@ _IDENTIFIER_NAMES = {
     "an address": r"add?resse?|addr|anschrift|street|strasse|post(al)?_?code|zip(_?code)?|plz",
     "a birth date": r"dob|birth_?(date(time)?|day)|date_?of_?birth|geb(urts)?_?(datum|tag)",
 }
-_NUMBER_LIKE = re.compile(r"[<>≤≥]?=? ?-?[0-9]*[.,]?[0-9]+(e[-+]?[0-9]+)?", re.IGNORECASE)
+_NUMBER_LIKE = re.compile(
+    r"[<>≤≥]?=? ?-?([0-9]{1,3}([.,][0-9]{3})+|[0-9]*)[.,]?[0-9]+(e[-+]?[0-9]+)?", re.IGNORECASE
+)
 _LONG_NUMBER = re.compile(r"[0-9]{9,}|(19|20)[0-9]{2}[01][0-9][0-3][0-9]")
 """Such as an NHS number, or a date without separators."""
 _MAX_AGE, _MIN_RANDOM_ID = 120, 10_000
@@ -46,7 +48,7 @@ _MAX_NAMESAKES = 1.5
 
 def explain_identifier_name(column: str) -> str | None:
     """Return why a column's name marks it as an identifier; None if it does not."""
-    words = _split_words(column)
+    words = split_words(column)
     for kind, pattern in _IDENTIFIER_NAMES.items():
         if re.search(rf"(^|_)({pattern})(_|[0-9]*$)", words):
             return f"named like {kind}"
@@ -103,7 +105,7 @@ def require_known_patients(layouts: Mapping[RowFile, Layout], *, one_row_per_per
         )
     for column, tally in _tally_personal_keys(layouts, one_row_per_person).items():
         patients = tally.count_patients()
-        if _FULL_NAME.fullmatch(_split_words(column)):
+        if _FULL_NAME.fullmatch(split_words(column)):
             # A single word may be a family's name.
             own = [count for key, count in patients.items() if not key.isalpha()]
             recurs = len(own) > 1 and sum(own) >= _MAX_NAMESAKES * len(own)
@@ -130,7 +132,7 @@ def _tally_personal_keys(layouts: Mapping[RowFile, Layout], by_row: bool) -> dic
             name
             for name in Header(file).names
             if name not in (patient, *prompts)
-            and any(each.fullmatch(_split_words(name)) for each in (_OWN_NUMBER, _FULL_NAME))
+            and any(each.fullmatch(split_words(name)) for each in (_OWN_NUMBER, _FULL_NAME))
         }
         keys |= {patient} if patient and by_row else set()
         for row in file.rows() if keys else ():
@@ -151,7 +153,7 @@ def _read_key(fields: Mapping[str, Any], column: str) -> str:
         return ""
 
 
-def _split_words(name: str) -> str:
+def split_words(name: str) -> str:
     """Convert `NHS-No.` and `nhsNo` to `nhs_no`, without accents."""
     spaced = re.sub(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).casefold()
     plain = "".join(each for each in unicodedata.normalize("NFKD", spaced) if not unicodedata.combining(each))

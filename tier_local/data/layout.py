@@ -1,7 +1,7 @@
 """The columns of a data file and their roles. Each kind of task decides which roles it needs."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any
@@ -13,7 +13,14 @@ from tier_local.errors import InvalidInputError
 
 Columns = Mapping[str, tuple[str, ...]]
 """A file's column names by role, such as `prompt` or `patient`."""
+Converter = Callable[[Mapping[str, Any], int], Mapping[str, Any]]
+"""Translates the values of the row with a given number. Raises `InvalidRecordError`."""
 
+SITE_COLUMNS = [
+    name + suffix
+    for name in ("hospital", "site", "center", "centre", "clinic", "institution", "facility")
+    for suffix in ("", "_id", "_name")
+]
 PATIENT_COLUMNS = ("patient_id", "person_id", "subject_id", "mrn", "subject.reference", "patient.reference")
 _SAMPLE_ROWS = 1000
 _SHOWN_UNUSED = 12
@@ -26,8 +33,8 @@ class Layout:
     columns: Columns
     unused: tuple[str, ...] = ()
 
-    def read(self, file: RowFile) -> Iterator[Row]:
-        """Return one row for each of the file's records."""
+    def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
+        """Return one row for each of the file's records. `convert` applies if the task names columns."""
         return file.rows()
 
 

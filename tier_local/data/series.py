@@ -21,7 +21,9 @@ _Reading = tuple[float, int, list[float]]
 """The time in minutes, the row's number, and the value of each column."""
 
 
-def collect_series(rows: Iterable[Row], columns: Sequence[str], step_minutes: float) -> Iterator[Row]:
+def collect_series(
+    rows: Iterable[Row], columns: Sequence[str], step_minutes: float, constants: Sequence[str]
+) -> Iterator[Row]:
     """Yield the unusable rows, and then one row for each series, with a list in each column.
 
     Readings in the same step are averaged, and a step without any is None. A long gap starts a new series.
@@ -30,11 +32,12 @@ def collect_series(rows: Iterable[Row], columns: Sequence[str], step_minutes: fl
         rows: In any order, each with `patient`, `time` (ISO 8601) and the columns.
         columns: The names of the measured values.
         step_minutes: The interval of the series.
+        constants: Columns that describe the patient. A series keeps those of its first reading.
 
     Raises:
         InvalidInputError: The rows measure different things.
     """
-    concepts = set()
+    concepts, described = set(), {}
     by_patient: defaultdict[str, list[_Reading]] = defaultdict(list)
     for row in rows:
         try:
@@ -43,6 +46,8 @@ def collect_series(rows: Iterable[Row], columns: Sequence[str], step_minutes: fl
             values = [parse_number(column, fields[column]) for column in columns]
             reading = _parse_minutes(fields["time"]), row.number, values
             by_patient[fields["patient"]].append(reading)
+            if constants:
+                described[row.number] = {name: fields[name] for name in constants}
         except InvalidRecordError as error:
             yield Row(row.number, error)
     if len(concepts) > 1:
@@ -52,7 +57,8 @@ def collect_series(rows: Iterable[Row], columns: Sequence[str], step_minutes: fl
             series = {
                 column: [_average(step, index) for step in steps] for index, column in enumerate(columns)
             }
-            yield Row(steps[0][0][1], {**series, "patient": patient})
+            number = steps[0][0][1]
+            yield Row(number, {**series, **described.get(number, {}), "patient": patient})
 
 
 def _cut(readings: Sequence[_Reading], step_minutes: float, max_steps: int) -> Iterator[list[list[_Reading]]]:

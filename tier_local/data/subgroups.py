@@ -5,7 +5,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from contracts.task.data import Data, ModuleData
+from contracts.task.data import Data
 from tier_local.data.cells import parse_category, parse_number
 from tier_local.data.records import InvalidRecordError, Record
 
@@ -18,7 +18,7 @@ def list_subgroups(data: Data) -> Mapping[str, Sequence[str]]:
 def assign_subgroups(data: Data, record: Record) -> Mapping[str, str]:
     """Return a record's group by column, except where its value is missing or unknown. Never raises."""
     groups = list_subgroups(data)
-    if not isinstance(data, ModuleData):
+    if not data.subgroups:
         return {name: each[record.stratum] for name, each in groups.items() if record.stratum < len(each)}
     cells, assigned = {**(record.subgroup_fields or {}), **(record.fields or {})}, {}
     for name, names in groups.items():

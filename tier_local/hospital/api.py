@@ -49,6 +49,7 @@ from contracts.job import GrantedUse
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
+from tier_local.data.mapping import SiteMapping
 from tier_local.data.records import InvalidRecordError, parse_record
 from tier_local.evaluation.results import Evaluation
 from tier_local.files import mmap_file
@@ -281,6 +282,9 @@ async def upload_dataset(
     column: Annotated[
         list[str] | None, Query(description="Assigns a column, as ROLE=NAME.", examples=[["prompt=Question"]])
     ] = None,
+    mapping: Annotated[
+        str, Query(description="The text of a mapping file, in TOML.", examples=['age.name = "ALTER"'])
+    ] = "",
     register: Annotated[bool, Query(description="Replace the records of the task's data set.")] = False,
     one_row_per_person: Annotated[
         bool,
@@ -306,8 +310,10 @@ async def upload_dataset(
     elif one_row_per_person or revoke_others:
         raise bad_input("one_row_per_person and revoke_others need register=true")
     choices = Registration(None, one_row_per_person, revoke_others) if register else None
+    own = SiteMapping.parse(mapping)
     return await _start_upload_job(
-        context, lambda file: partial(hospital.check_dataset, spec, file, column or (), register=choices)
+        context,
+        lambda file: partial(hospital.check_dataset, spec, file, column or (), register=choices, mapping=own),
     )
 
 

@@ -28,6 +28,7 @@ from collegium.cli.output import (
 from collegium.machine.errors import translate_errors
 from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
+from tier_local.cli.common import MappingOption
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
@@ -428,6 +429,7 @@ def dataset(
     column: Annotated[
         list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
     ] = None,
+    mapping: MappingOption = None,
     spec_file: SpecOption = None,
     config: ConfigOption = None,
 ) -> CommandResult:
@@ -435,6 +437,7 @@ def dataset(
 
     With --dataset and without --spec, the task is the one that is approved for that data set.
     """
+    from tier_local.data.mapping import SiteMapping
     from tier_local.hospital.operations import Registration
     from tier_local.tasks.check_report import format_check_report
 
@@ -446,13 +449,15 @@ def dataset(
         )
         raise bad_input(message, "no_dataset")
     choices = Registration(name, one_row_per_person, revoke_others) if register else None
-    spec = read_spec_option(spec_file)
+    spec, own = read_spec_option(spec_file), SiteMapping.load(mapping)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with nullcontext() if file.is_dir() else file.open("rb") as source:
         hospital = open_hospital(config)
         with hospital.stage_file(source, file.name) if source else nullcontext(file) as copy:
             spec = spec or (_find_latest_task(hospital) if name is None else _find_only_task(hospital, name))
-            report = hospital.check_dataset(spec, copy, column or (), print_status, register=choices)
+            report = hospital.check_dataset(
+                spec, copy, column or (), print_status, register=choices, mapping=own
+            )
     lines = [format_check_report(report)]
     if register:
         revoked = [f"Revoked: {each}." for each in report["revoked"]]

@@ -27,6 +27,7 @@ from contracts.digests import sha256_digest
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
+from tier_local.data.mapping import NO_MAPPING, SiteMapping
 from tier_local.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
@@ -604,6 +605,7 @@ class Hospital:
         progress: Callable[[str], None],
         *,
         register: Registration | None,
+        mapping: SiteMapping = NO_MAPPING,
     ) -> Mapping[str, Any]:
         """Check a data file against a task, and return the report of `collegium check`.
 
@@ -613,6 +615,7 @@ class Hospital:
             columns: Column assignments, as `ROLE=NAME`.
             progress: Receives a message every 1,000 records.
             register: If given, the usable records replace those of a data set.
+            mapping: The hospital's own names, units and spellings.
         """
         # Imported late, because they load PyArrow and Transformers.
         from tier_local.data.layout import parse_assignments
@@ -628,7 +631,9 @@ class Hospital:
         plugin = plugins.find_plugin(spec, self.settings.model_cache)
         kind, named = load_kind(spec.data, model, plugin), parse_assignments(columns, "--column")
         kind.require_fits(spec)
-        checked = check_data(kind, file, named, lambda done: progress(f"checked {done} records"))
+        checked = check_data(
+            kind, file, mapping.name_columns(named), lambda done: progress(f"checked {done} records"), mapping
+        )
         return self._register(spec, checked, register) if register else checked.summarize()
 
     def withdraw(

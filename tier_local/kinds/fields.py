@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Self
 
+from contracts.sanitize import join_names
 from contracts.task.data import ModuleData
-from tier_local.data.cells import has_value, match_label, parse_category, parse_event, parse_patient
-from tier_local.data.layout import Header, Layout, describe_columns, get_nested
+from tier_local.data.cells import has_value, parse_category, parse_patient
+from tier_local.data.layout import Converter, Header, Layout, describe_columns, get_nested
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import BinaryText, Row, RowFile
 from tier_local.data.series import CONCEPT, collect_series
@@ -27,6 +28,7 @@ class FieldLayout(Layout):
     """The file's column for each of a task's columns, and for `patient` and `time` if it has them."""
 
     data: ModuleData
+    absent: tuple[str, ...] = ()
 
     @classmethod
     def detect(
@@ -34,26 +36,34 @@ class FieldLayout(Layout):
     ) -> Self:
         """Find a task's columns in a file; `named` has those that the file calls differently.
 
+        An empty name stands for a column that the file lacks, whose values are all missing.
+
         Raises:
             InvalidInputError: A column is missing, or the task reads the patient's identifier.
         """
         aliases = dict.fromkeys(TARGET_ROLES, data.target) | ({"event": data.event} if data.event else {})
         aliases = {role: column for role, column in aliases.items() if role not in data.columns}
         named = {aliases.get(role, role): name for role, name in named.items()}
-        if unknown := named.keys() - {*data.columns, "patient", "time"}:
+        if unknown := named.keys() - {*data.columns, *data.subgroup_columns, "patient", "time"}:
             raise InvalidInputError(
                 f"--column {min(unknown)}: expected patient, site, time or a column of the task"
             )
-        header, found = Header(file), {}
-        wanted = data.columns if with_target else data.inputs
+        header, found, lacking = Header(file), {}, {}
+        absent = tuple(role for role, name in named.items() if not name)
+        needed = (*data.columns, *data.subgroup_columns) if with_target else data.inputs
+        wanted = [column for column in needed if column not in absent]
         if not with_target:
             named = {role: name for role, name in named.items() if role not in data.outcomes}
         for role, name in {**{column: column for column in wanted}, **named}.items():
-            if (column := header.find([name])) is None:
-                raise InvalidInputError(
-                    f"{file.path} has no column {name!r}; name it with --column {role}=NAME"
-                )
-            found[role] = column
+            if name and (column := header.find([name])):
+                found[role] = column
+            elif name:
+                lacking[role] = name
+        if lacking:
+            raise InvalidInputError(
+                f"{file.path} has no column {join_names(list(map(repr, lacking.values())))}; name it with "
+                f"--column {next(iter(lacking))}=NAME, or give its name or absent = true in a mapping file"
+            )
         if identifiers := header.list_patient_columns():
             found.setdefault("patient", identifiers[0])
         read = {found[column] for column in wanted}
@@ -65,49 +75,53 @@ class FieldLayout(Layout):
             found[CONCEPT] = concept
         used = {*found.values(), *(name.partition(".")[0] for name in found.values())}
         columns = {role: (name,) for role, name in found.items()}
-        return cls(columns, tuple(name for name in header.names if name not in used), data=data)
+        return cls(
+            columns, tuple(name for name in header.names if name not in used), data=data, absent=absent
+        )
 
     def __str__(self) -> str:
         shown = {role: names for role, names in self.columns.items() if names != (role,) or role == "patient"}
         columns = describe_columns({"target": self.columns[self.data.target]} | shown, self.unused)
         return f"{len(self.data.inputs)} input column(s) {columns}"
 
-    def read(self, file: RowFile) -> Iterator[Row]:
+    @property
+    def has_readings(self) -> bool:
+        """Whether each row is one reading of a series."""
+        return "time" in self.columns.keys() - {*self.data.columns, *self.data.subgroup_columns}
+
+    def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
         """Return the records, as JSON values under the task's column names and `patient`.
 
         Raises:
-            InvalidInputError: An event has an unknown code, or a series lacks its patient or interval.
+            InvalidInputError: A series lacks its patient or interval.
         """
-        rows = map(self._select, file.rows())
-        if "time" not in self.columns.keys() - set(self.data.columns):
+        rows = (self.select(row, convert) for row in file.rows())
+        if not self.has_readings:
             return rows
         step_minutes = self.data.options.get("step_minutes")
         if "patient" not in self.columns or not isinstance(step_minutes, int | float) or step_minutes <= 0:
             raise InvalidInputError(
                 "--column time needs a patient column, and the task's option step_minutes"
             )
-        return collect_series(
-            rows, [name for name in self.data.columns if name in self.columns], step_minutes
-        )
+        series = [name for name in self.data.columns if name in self.columns or name in self.absent]
+        return collect_series(rows, series, step_minutes, self.data.subgroup_columns)
 
-    def _select(self, row: Row) -> Row:
+    def select(self, row: Row, convert: Converter | None = None) -> Row:
+        """Return the task's columns of one row of the file."""
         try:
             source, target = row.require_fields(), self.data.target
             fields = {
                 role: convert_to_json(get_nested(source, name)) for role, (name,) in self.columns.items()
             }
+            fields |= dict.fromkeys(self.absent)
+            if convert:
+                fields |= convert(fields, row.number)
             if self.data.labels and target in fields:
-                fields[target] = match_label(parse_category(target, fields[target]), self.data.labels)
+                fields[target] = parse_category(target, fields[target])
             if "patient" in fields:
                 fields["patient"] = parse_patient(get_nested(source, self.columns["patient"][0]))
         except InvalidRecordError as error:
             return Row(row.number, error)
-        if (event := self.data.event) and event in fields:
-            try:
-                parse_event(self.columns[event][0], fields[event])
-            except InvalidRecordError as error:
-                # In R, 1 is censored and 2 is dead. Rejecting only the 2s would turn survivors into events.
-                raise InvalidInputError(f"{error}; recode the whole column") from None
         return Row(row.number, fields)
 
 

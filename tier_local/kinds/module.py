@@ -307,7 +307,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         return self._format_line(fields), fields.get("patient")
 
     def _format_line(self, row: Fields) -> bytes:
-        return json.dumps({"fields": self.prepare({name: row[name] for name in self.data.columns})}).encode()
+        line = {"fields": self.prepare({name: row[name] for name in self.data.columns})}
+        if self.data.subgroup_columns:
+            line["subgroup_fields"] = {name: row.get(name) for name in self.data.subgroup_columns}
+        return json.dumps(line).encode()
 
     def encode_record(self, record: Record) -> tuple[ArrayExample, int]:
         """Convert a record to an example with `parse`. It has no completion."""

@@ -4,7 +4,6 @@ Shapes: B rows, F input values.
 """
 
 import math
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -13,14 +12,15 @@ from typing import Annotated, Any, TypeVar
 import numpy as np
 import torch
 from numpy.typing import ArrayLike, NDArray
-from pydantic import Field
+from pydantic import Field, field_validator
 from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData, ShortName, is_builtin_kind
+from contracts.task.dictionary import MAX_CATEGORIES
 from tier_local.data.cells import parse_category, parse_number
-from tier_local.data.disclosure import MIN_PATIENTS, list_shared
-from tier_local.data.identifier_columns import count_number_like
+from tier_local.data.dictionary import CellReader
+from tier_local.data.disclosure import MIN_PATIENTS
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
@@ -31,7 +31,6 @@ from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
 from tier_local.training.task_model import Scores
 
-_MAX_CATEGORIES = 200
 _MIN_NUMBERS = 0.9
 """Fraction of a numeric column's values that must be numbers."""
 _MAX_Z_SCORE = 10.0
@@ -41,14 +40,22 @@ _MAX_Z_SCORE = 10.0
 class Categories(SpecModel):
     """The values of a categorical column. All others share one more category."""
 
-    categories: Annotated[tuple[ShortName, ...], Field(min_length=1, max_length=_MAX_CATEGORIES)]
+    categories: Annotated[tuple[ShortName, ...], Field(min_length=1, max_length=MAX_CATEGORIES)]
 
 
 class TabularOptions(SpecModel):
-    """The scale or the categories of each input column, and the model's hidden layers."""
+    """The scale of each numeric input, and the model's hidden layers."""
 
     hidden_sizes: HiddenSizes = (32,)
-    features: dict[str, Scale | Categories]
+    features: dict[str, Scale] = Field(default={})
+
+    @field_validator("features", mode="before")
+    @classmethod
+    def _refuse_categories(cls, features: object) -> object:
+        entries = features.values() if isinstance(features, dict) else ()
+        if any(isinstance(each, dict) and "categories" in each for each in entries):
+            raise ValueError('categories belong into data.dictionary (--dictionary), with type = "string"')
+        return features
 
 
 class RegressionOptions(TabularOptions):
@@ -123,15 +130,26 @@ class Tabular(ModuleKind[_OptionsT]):
             )
         features: dict[str, Scale | Categories] = {**self.options.features, **categories}
         self._features = {column: features[column] for column in data.inputs}
+        # The records may have been registered for another task.
+        self._readers = [CellReader(name, each) for name, each in data.dictionary.items() if name in features]
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
-        """Find the scale or the categories of each column that the options do not describe yet."""
-        given = data.options.get("features")
-        names = [name for name in data.inputs if not (isinstance(given, dict) and name in given)]
-        return {
-            "features": {name: _fit_feature(name, [row[name] for row in rows]).model_dump() for name in names}
+        """Find the scale of each numeric input that the options do not describe yet."""
+        described = {name for name, each in data.dictionary.items() if each.categories}
+        described.update(given if isinstance(given := data.options.get("features"), dict) else ())
+        cells = {
+            name: [text for row in rows if (text := parse_category(name, row[name]))]
+            for name in data.inputs
+            if name not in described
         }
+        numbers = {name: _parse_numbers(texts) for name, texts in cells.items()}
+        if mixed := [name for name in cells if len(numbers[name]) < _MIN_NUMBERS * len(cells[name])]:
+            raise InvalidInputError(
+                f"{', '.join(map(repr, mixed))}: neither numbers nor categories that {MIN_PATIENTS} patients "
+                "share; give categories or missingValues with --dictionary, or choose --column inputs=A,B,C"
+            )
+        return {"features": {name: Scale.fit(each).model_dump() for name, each in numbers.items()}}
 
     def synthesize(self, label: int) -> tuple[list[float], ArrayLike]:
         """Return a row of zeros."""
@@ -172,6 +190,7 @@ class Tabular(ModuleKind[_OptionsT]):
         return f"`outputs` holds the {'logits' if self.data.labels else 'predictions'}."
 
     def _parse_inputs(self, fields: Fields) -> list[float]:
+        fields = {**fields, **{each.name: each.convert(fields[each.name]) for each in self._readers}}
         return [_parse_feature(name, each, fields[name]) for name, each in self._features.items()]
 
 
@@ -260,20 +279,3 @@ def _parse_numbers(values: Sequence[Any]) -> list[float]:
         with suppress(InvalidRecordError):
             numbers.append(parse_number("", value))
     return numbers
-
-
-def _fit_feature(name: str, values: Sequence[Any]) -> Scale | Categories:
-    present = [text for value in values if (text := parse_category(name, value))]
-    if len(numbers := _parse_numbers(present)) >= _MIN_NUMBERS * len(present):
-        return Scale.fit(numbers)
-    counts, shared = Counter(present), set(list_shared([text] for text in present))
-    categories = [
-        text for text, _ in counts.most_common(_MAX_CATEGORIES) if text in shared and len(text) <= 80
-    ]
-    others = Counter({text: count for text, count in counts.items() if text not in categories})
-    if 2 * others.total() > len(present) or count_number_like(others) > (1 - _MIN_NUMBERS) * len(present):
-        raise InvalidInputError(
-            f"the column {name!r} holds neither plain numbers (5.4, not 5,4 or <5) nor categories that "
-            f"{MIN_PATIENTS} patients share; clean it, or leave it out with --column inputs=A,B,C"
-        )
-    return Categories(categories=tuple(sorted(categories)))

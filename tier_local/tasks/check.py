@@ -16,10 +16,13 @@ from typing import Any, Self
 
 import numpy as np
 
+from collegium.cli.output import print_status
 from collegium.system.files import atomic_writer
 from contracts.task.data import Data, get_strata
+from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.data.identifiers import Detector, count_identifiers, match_patterns
 from tier_local.data.layout import Header, Layout
+from tier_local.data.mapping import NO_MAPPING, SiteMapping
 from tier_local.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
@@ -77,6 +80,7 @@ class CheckResult:
         truncated: Number of usable records that will be truncated.
         windowed: Number of usable records that will be split into windows.
         features: For each feature, the number of usable records in each of its bins.
+        warnings: The disagreements with the data dictionary that are too small to refuse the data.
     """
 
     data: Data
@@ -90,6 +94,7 @@ class CheckResult:
     patients: list[str] = field(default_factory=list)
     sites: list[str] = field(default_factory=list)
     features: dict[str, dict[str, int]] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list, compare=False)
 
     def __repr__(self) -> str:
         return format_check_report(self.summarize())
@@ -148,6 +153,7 @@ class CheckResult:
                 {"reason": reason, "records": rejected.records, "first": rejected.locations}
                 for reason, rejected in sorted(self.rejected.items(), key=lambda each: -each[1].records)
             ],
+            "warnings": self.warnings,
             "identifiers": count_identifiers(self.lines, detector),
             "features": self.features,
             "tokens": None
@@ -174,6 +180,8 @@ def check_data(
     data: DataSource,
     columns: Mapping[str, str] | None = None,
     progress: Callable[[int], None] = lambda _: None,
+    mapping: SiteMapping = NO_MAPPING,
+    on_contradictions: Callable[[list[str]], None] = refuse_contradictions,
 ) -> CheckResult:
     """Convert every row as the trainer would, and collect the usable and the rejected ones.
 
@@ -182,13 +190,19 @@ def check_data(
         data: The rows.
         columns: Column names by role; an empty name counts as none. The data may lack the `site` column.
         progress: Called every 1,000 rows with the number done.
+        mapping: The site's units and spellings. Its names must be among the `columns`.
+        on_contradictions: Gets what contradicts the task's dictionary. By default, that refuses the data.
 
     Raises:
+        DictionaryError: The data contradicts the dictionary.
         InvalidInputError: The data is unreadable, or no record is usable; the message then holds the report.
     """
-    result = CheckResult(kind.data, _detect_layouts(kind, open_tables(data), columns or {}))
+    check = DictionaryCheck(kind.data, mapping.rules)
+    result = CheckResult(kind.data, _detect_layouts(kind, open_tables(data), columns or {}, mapping))
     reader, bins = RecordReader(kind.data), kind.list_bins()
-    rows = ((file, layout, row) for file, layout in result.layouts.items() for row in layout.read(file))
+    rows = (
+        (file, layout, row) for file, layout in result.layouts.items() for row in check.read(file, layout)
+    )
     for done, (file, layout, row) in enumerate(rows, 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
@@ -213,21 +227,24 @@ def check_data(
             result.sites.append(file.sites[row.number])
         for feature, index in found.bins.items():
             result.features.setdefault(feature, dict.fromkeys(bins[feature], 0))[bins[feature][index]] += 1
+    contradictions, result.warnings = check.review()
+    on_contradictions(contradictions)
     if not result.lines:
         raise InvalidInputError(f"no record is usable\n{result}")
     return result
 
 
 def _detect_layouts(
-    kind: AnyKind, files: Sequence[RowFile], columns: Mapping[str, str]
+    kind: AnyKind, files: Sequence[RowFile], columns: Mapping[str, str], mapping: SiteMapping
 ) -> dict[RowFile, Layout]:
-    named = {role: name for role, name in columns.items() if name}
+    named = {role: name for role, name in columns.items() if name} | mapping.absent
     if site := named.pop("site", None):
         if site in (named.get(column, column) for column in kind.data.columns):
             raise InvalidInputError(
                 f"the model reads the site column {site!r}; draft the task again with site={site}"
             )
-        files = PooledTable.separate_sites(files, site, named)
+        subgroups = {name: name for name in kind.data.subgroup_columns}
+        files = PooledTable.separate_sites(files, site, subgroups | named)
     layouts = {file: kind.detect_layout(file, named) for file in files}
     if len({"patient" in layout.columns for layout in layouts.values()}) > 1:
         raise InvalidInputError("only some of the files have a patient column: give all of them one")
@@ -239,23 +256,29 @@ def load_records(
     data: DataSource,
     columns: Mapping[str, str] | None = None,
     on_rejected: Callable[[str], None] | None = None,
+    mapping: SiteMapping = NO_MAPPING,
 ) -> list[Record]:
     """Load the records that `check_data` accepts, or those of a file that `write_split` wrote.
 
     With `on_rejected`, the rows that a site would reject are left out, and it gets a message for each reason.
+    The data need not have the columns that only form subgroups.
 
     Raises:
         InvalidInputError: The data cannot be read, or a record does not fit the task.
     """
     files = open_tables(data)
     if all(_holds_site_records(file, kind.data) for file in files):
+        if mapping.columns:
+            raise InvalidInputError("these records already have the task's values; omit the mapping")
         return [record for file in files for record in read_records(file.path, kind.data, on_rejected)]
-    checked = check_data(kind, files, columns)
+    checked = check_data(kind, files, columns, mapping=mapping.without(kind.data.subgroup_columns))
     for reason, rejected in checked.rejected.items():
         message = f"{rejected.records} record(s) rejected, first {rejected.locations[0]}: {reason}"
         if on_rejected is None:
             raise InvalidInputError(message)
         on_rejected(message)
+    for warning in checked.warnings:
+        print_status(f"warning: {warning}")
     return checked.records
 
 
@@ -367,4 +390,4 @@ def record_text(line: bytes) -> str:
     if len(others) == 1 and isinstance(first, str) and len(first.split()) >= _MIN_PROSE_WORDS:
         return first
     # As JSON, all rows of a table resemble each other, so only identical ones count.
-    return sha256(line).hexdigest()
+    return sha256(json.dumps({"fields": record.fields}).encode()).hexdigest()

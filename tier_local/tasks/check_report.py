@@ -15,6 +15,7 @@ def format_check_report(report: Mapping[str, Any]) -> str:
         *(f"{file['name']}: {file['format']}; {file['columns']}" for file in report["files"]),
         f"{report['usable']} of {total} records are usable",
         *(f"  {each['records']} rejected: {each['reason']} ({_format_locations(each)})" for each in rejected),
+        *(f"warning: {each}" for each in report["warnings"]),
     ]
     if tokens and tokens["longest"]:
         over, kept = tokens["over_limit"], tokens["truncated"] + tokens["windowed"]

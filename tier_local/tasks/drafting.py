@@ -12,6 +12,7 @@ from contracts.errors import ProtocolError
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.sanitize import sanitize_line
 from contracts.task.adapter import Ia3, Lora
+from contracts.task.data import get_data_keys
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
@@ -21,7 +22,9 @@ from contracts.task.defaults import (
 from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.data.layout import Header
+from tier_local.data.cells import match_label, parse_category
+from tier_local.data.layout import SITE_COLUMNS, Header
+from tier_local.data.mapping import TomlSource, load_tables
 from tier_local.data.row_files import RowFile
 from tier_local.data.tables import DataSource, PooledTable, open_tables
 from tier_local.errors import InvalidInputError, as_invalid_input
@@ -42,11 +45,7 @@ from tier_local.training.saved_adapter import SavedAdapter
 DEFAULT_EPSILON = 8.0
 _FEW_PRIVATE_PATIENTS = 200
 """A hospital with fewer holds out under 20, so that noise decides its votes."""
-_SITE_COLUMNS = [
-    name + suffix
-    for name in ("hospital", "site", "center", "centre", "clinic", "institution", "facility")
-    for suffix in ("", "_id", "_name")
-]
+_PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
 
 logger = logging.getLogger("collegium.draft")
@@ -59,6 +58,9 @@ def draft(
     kind: str | None = None,
     rounds: int = DEFAULT_ROUNDS,
     options: Mapping[str, Any] | None = None,
+    dictionary: TomlSource | None = None,
+    positive_label: str | int | None = None,
+    subgroups: Mapping[str, Sequence[float] | Sequence[str] | None] | Sequence[str] = (),
     one_row_per_person: bool = False,
     private: bool | None = None,
     epsilon: float | None = None,
@@ -91,6 +93,10 @@ def draft(
         kind: Such as `tabular-classification`. Omit it for a causal language model.
         rounds: The rounds to train for.
         options: The kind's own options, which replace those that it derives from the data.
+        dictionary: Keys of the data dictionary by column, or a TOML file of them. They replace the guesses.
+        positive_label: Of two labels, the one whose risk the model predicts.
+        subgroups: The columns by which a validation divides the patients, each with its cut points, its
+            categories, or None for those of the sample: `{"age": [65, 80], "sex": None}`.
         one_row_per_person: States that no person has two rows, for data without a patient column.
         private: Whether to train with differential privacy. Default: yes, unless there is a pretrained
             `model`. Without it, each hospital has to waive differential privacy for its data set.
@@ -130,6 +136,7 @@ def draft(
     """
     if flockit and (start_from or freeze_a or kind):
         raise InvalidInputError("--flockit chooses the adapter, so omit --start-from, --freeze-a and --kind")
+    entries, groups = load_tables(dictionary, "the dictionary"), _parse_subgroups(subgroups)
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
         model = model or config.name_model()
@@ -140,6 +147,9 @@ def draft(
         if layout := _get_layout(start):
             kind, options = kind or layout["kind"], {**layout["options"], **(options or {})}
             columns = {**_name_earlier_columns(layout, {**(columns or {}), **roles}), **(columns or {})}
+            if entries:
+                raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
+            entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
     epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
@@ -169,6 +179,10 @@ def draft(
 
         packaged = Script.install(Path(script), kind, files, cache, warn, has_base_model=bool(model))
         installed, kind, trainer = packaged.plugin, packaged.kind, SCRIPT_TRAINER
+    if (entries or groups) and "dictionary" not in get_data_keys(kind or DEFAULT_KIND):
+        raise InvalidInputError(
+            "--dictionary and --subgroup need a --kind; a chat task's subgroups are its strata"
+        )
     suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
     chosen = {
         "model": source and str(source),
@@ -199,12 +213,16 @@ def draft(
             epsilon is not None,
             one_row_per_person,
             max_tokens=config.values.cutoff_len if config else None,
+            dictionary=entries,
+            subgroups=groups,
         )
         settings = merge_settings(settings, suggest(request))
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
+        if positive_label is not None or not (start and start.task):
+            settings = _order_labels(settings, positive_label, warn)
         if epsilon is not None:
-            settings = _add_privacy(settings, cache, files, epsilon, delta)
+            settings = _add_privacy(settings, cache, files, epsilon, delta, warn)
         if model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = (
@@ -246,11 +264,52 @@ def _choose_epsilon(
     return epsilon
 
 
+def _parse_subgroups(
+    given: Mapping[str, Sequence[object] | None] | Sequence[str],
+) -> dict[str, dict[str, Any]]:
+    """Return entries of `data.subgroups`: numbers are cut points, and texts are categories."""
+    if not isinstance(given, Mapping):
+        return {name: {} for name in ([given] if isinstance(given, str) else given)}
+    entries: dict[str, dict[str, Any]] = {}
+    for name, groups in given.items():
+        if not isinstance(groups, list | tuple | None):
+            raise InvalidInputError(f"subgroups: {name!r} needs a list of cut points or categories, or None")
+        entries[name] = (
+            {"categories" if isinstance(groups[0], str) else "cuts": list(groups)} if groups else {}
+        )
+    return entries
+
+
+def _order_labels(
+    settings: Settings, positive: str | int | None, warn: Callable[[str], None]
+) -> dict[str, Any]:
+    """Make the user's positive label the second of two, or else warn of a guess."""
+    labels, target = list(settings["data"].get("labels") or ()), settings["data"].get("target")
+    if positive is None:
+        if target and len(labels) == 2 and tuple(map(str.casefold, labels)) not in _PLAIN_POSITIVES:
+            warn(
+                f"warning: {target!r}: {labels[1]!r} is taken for the positive label; "
+                "name it with --positive-label"
+            )
+        return dict(settings)
+    label = match_label(parse_category("", positive), labels)
+    if len(labels) != 2 or label not in labels:
+        raise InvalidInputError(f"--positive-label must be one of two labels, but the task's are {labels}")
+    return merge_settings(settings, {"data": {"labels": sorted(labels, key=lambda each: each == label)}})
+
+
+def _get_subgroups(start: SavedAdapter) -> dict[str, dict[str, Any]]:
+    data = start.task.data.model_dump(mode="json", exclude_unset=True) if start.task else {}
+    return dict(data.get("subgroups", {}))
+
+
 def _get_layout(start: SavedAdapter) -> dict[str, Any]:
     """Return the keys of an earlier task's `data` that its weights depend on, such as columns and scales."""
     if start.task is None:
         return {}
-    return start.task.data.model_dump(mode="json", include={*start.task.data.layout_keys})
+    data = start.task.data
+    dictionary = data.model_dump(mode="json", include={"dictionary"}, exclude_unset=True)
+    return data.model_dump(mode="json", include={*data.layout_keys}) | dictionary
 
 
 def _name_earlier_columns(layout: Settings, named: Mapping[str, object]) -> dict[str, str]:
@@ -274,6 +333,7 @@ def _continue_from(
     else:
         changes["base_model"] = {"precision": earlier.base_model.precision}
         changes["data"] = _get_layout(start)
+        settings = merge_settings(settings, {"data": {"dictionary": None}})
         if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
             settings = merge_settings(settings, {"data": {"stratum_weights": None}})
             changes["data"] |= earlier.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
@@ -339,7 +399,7 @@ def _separate_sites(
     header = Header(files[0])
     if site is None:
         taken = {header.find([name.strip()]) for names in named.values() for name in names.split(",")}
-        if site := header.find(name for name in _SITE_COLUMNS if header.find([name]) not in taken):
+        if site := header.find(name for name in SITE_COLUMNS if header.find([name]) not in taken):
             warn(
                 f"{site!r} is taken for the site column, so the model does not read it; "
                 'to undo, pass --column site= (in Python, site_column="")'
@@ -356,11 +416,19 @@ def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plug
 
 
 def _add_privacy(
-    settings: Settings, cache: Path, files: list[RowFile], epsilon: float, delta: float | None
+    settings: Settings,
+    cache: Path,
+    files: list[RowFile],
+    epsilon: float,
+    delta: float | None,
+    warn: Callable[[str], None],
 ) -> dict[str, Any]:
     """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
     kind = (task := Task(settings, cache)).load_kind()
-    checked = check_data(kind, files, task.columns)
+    contradictions: list[str] = []
+    checked = check_data(kind, files, task.columns, on_contradictions=contradictions.extend)
+    for each in contradictions:
+        warn(f"warning: registration would refuse this data: {each}")
     unit, units = "patient", len(set(checked.patients))
     if not units:
         unit, units = "record", len(checked.lines)

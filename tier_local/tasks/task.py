@@ -25,6 +25,7 @@ from contracts.task.base_model import BaseModelSpec
 from contracts.task.data import is_builtin_kind
 from contracts.task.defaults import Settings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
+from tier_local.data.mapping import SiteMapping, TomlSource
 from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError, as_invalid_input
 from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, read_user_text
@@ -145,7 +146,7 @@ class Task:
         keys += _SCRIPT_KEYS if get_setting(settings, "training.trainer") == SCRIPT_TRAINER else ()
         values |= {key: value for key in keys if (value := get_setting(settings, key))}
         # One entry for each option, and for each of a table's features.
-        for table in ("data.options", "data.options.features", "adapter"):
+        for table in ("data.dictionary", "data.options", "data.options.features", "adapter"):
             if isinstance(values.get(table), Mapping):
                 values |= {f"{table}.{key}": value for key, value in values.pop(table).items()}
         return values
@@ -181,6 +182,8 @@ class Task:
         data: DataSource,
         columns: Mapping[str, str] | None = None,
         progress: Callable[[int], None] = lambda _: None,
+        *,
+        mapping: TomlSource | None = None,
     ) -> CheckResult:
         """Convert data as a hospital would. Print the result to see which records are usable, and why not.
 
@@ -188,8 +191,10 @@ class Task:
             data: Files, a DataFrame, a Dataset or a list of dicts.
             columns: Names by role that replace the remembered ones. An empty name forgets one.
             progress: Called every 1,000 rows with the number done.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
         """
-        checked = check_data(self.load_kind(), data, {**self.columns, **(columns or {})}, progress)
+        own = SiteMapping.load(mapping)
+        checked = check_data(self.load_kind(), data, self.columns | own.name_columns(columns), progress, own)
         if columns and columns.get("site") and not checked.sites:
             raise InvalidInputError(f"the data has no site column {columns['site']!r}")
         return checked

@@ -99,6 +99,18 @@ def test_every_kind_resamples_patients_and_agrees_with_votes_and_predictions(
     assert np.mean(list(map(np.mean, by_label))) == pytest.approx(loss.value, rel=1e-5)
 
 
+def test_predictions_and_evaluations_take_a_mapping(run: Run) -> None:
+    rows, mapping = make_rows("table"), {"age": {"name": "days", "factor": 1 / 365}}
+    own = [row | {"age": None, "days": 365 * row["age"]} for row in rows]
+    assert run.predict(own, mapping=mapping) == run.predict(rows)
+    assert str(run.evaluate(own, mapping=mapping, intervals=False)) == str(
+        run.evaluate(rows, intervals=False)
+    )
+    with pytest.raises(InvalidInputError) as error:
+        run.predict(own, columns={"age": "days"})
+    assert error.value.for_operator().code == "contradicts_dictionary"
+
+
 def test_every_form_of_the_results_has_the_models_and_the_relaxed_rules(run: Run, tmp_path: Path) -> None:
     rows = [*make_rows("table"), {"who": "X", "age": "old", "outcome": "yes"}]
     found = run.evaluate(rows, metrics={"prevalence": lambda _, targets: targets.mean()})

@@ -217,6 +217,22 @@ def test_only_a_policy_token_declares_one_row_per_person(site: Site, per_record:
     assert site.hospital.list_datasets()[0].one_row_per_person
 
 
+def test_a_contradiction_changes_nothing_and_a_mapping_resolves_it(
+    site: Site, private: DraftedTask, tmp_path: Path
+) -> None:
+    site.join(private, "stays")
+    before = hash_record_files(folder := site.home / "records/stays"), site.hospital.read_policy()
+    file = write_rows(tmp_path / "rows", [row | {"age": 12 * row["age"]} for row in PILOT_ROWS])
+    (mapping := tmp_path / "mapping.toml").write_text(f"age.factor = {1 / 12}")
+    site.run("dataset", file, "--spec", private.file, "--register", exit_code=2)
+    assert (hash_record_files(folder), site.hospital.read_policy()) == before
+    site.run("dataset", file, "--spec", private.file, "--register", "--mapping", mapping)
+    client, query = open_client(API, site.hospital.file), {"register": True, "mapping": mapping.read_text()}
+    job = client.post(f"/v1/tasks/{private.spec.digest}/dataset", params=query, content=file.read_bytes())
+    assert client.get(job.headers["Location"], params={"wait_s": 120}).json()["state"] == "succeeded"
+    assert hash_record_files(folder) == before[0]
+
+
 def test_files_that_were_replaced_by_hand_lose_the_declaration(
     site: Site, per_record: DraftedTask, private: DraftedTask
 ) -> None:

@@ -18,7 +18,7 @@ from deploy.demo import random_llama
 from tests.support.kind_data import Rows, make_images, make_series, make_stays, make_table, write_rows
 from tier_local.data.identifier_columns import explain_identifier_name
 from tier_local.kinds.features import Scale
-from tier_local.kinds.tabular import TabularClassification
+from tier_local.kinds.tabular import TabularClassification, TabularOptions
 
 TABLE, INPUTS = "tabular-classification", ["age", "lactate", "ward"]
 PATIENTS = make_table(60)
@@ -192,8 +192,12 @@ def test_the_image_size_is_not_that_of_one_patient() -> None:
 
 def test_a_kind_cannot_copy_a_rare_value(monkeypatch: pytest.MonkeyPatch) -> None:
     def calibrate(data: Any, rows: Rows, model_folder: None) -> dict[str, Any]:
-        return {"features": {"ward": {"categories": sorted({row["ward"] for row in rows})}}}
+        return {"wards": sorted({row["ward"] for row in rows})}
 
+    class Options(TabularOptions):
+        wards: list[str]
+
+    monkeypatch.setattr(TabularClassification, "options_type", Options)
     monkeypatch.setattr(TabularClassification, "calibrate", calibrate)
     assert draft(PATIENTS, inputs="ward")
     with pytest.raises(InvalidInputError, match="list_shared"):
@@ -215,6 +219,7 @@ def test_the_command_shows_what_it_copied_and_is_private_by_default(
             data["inputs"],
             data["labels"],
             data["stratum_weights"],
+            *data["dictionary"].values(),
             *data["options"]["features"].values(),
         ]
         assert all(json.dumps(value) in result.output for value in copied)

@@ -231,8 +231,5 @@ def test_a_draft_copes_with_an_ordinary_export(tmp_path: Path) -> None:
     ]
     data = draft(tmp_path, TABLE, rows)["data"]
     assert data["labels"] == ["0", "1"]
-    assert data["options"]["features"] == {
-        "eye": {"categories": ["L", "R"]},
-        "germ": {"categories": ["MRSA"]},
-        "crp": {"mean": 3, "std": 2},
-    }
+    assert data["options"]["features"] == {"crp": {"mean": 3, "std": 2}}
+    assert [data["dictionary"][name]["categories"] for name in ("eye", "germ")] == [["L", "R"], ["MRSA"]]
