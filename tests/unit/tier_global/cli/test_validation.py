@@ -1,0 +1,63 @@
+"""When a node validates a task's model, and what it keeps across failures."""
+
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.terms import DAY_S
+from contracts.validation.statistics import CohortStatistics, NetworkValidation, ValidationStatistics
+from tier_global.cli import validation
+from tier_global.errors import InnerJobError
+
+NOW_S = 100 * DAY_S
+
+
+def build_task(**changes: object) -> SimpleNamespace:
+    fields = {"is_over": True, "ended_unix_s": NOW_S, "approved": ["node"], "parent_digest": "trained"}
+    return SimpleNamespace(terms=SimpleNamespace(initial_adapter_digest="initial"), **fields | changes)
+
+
+def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() -> None:
+    tasks = [build_task(), build_task(), build_task(is_over=False), build_task(approved=[])]
+    tasks += [build_task(parent_digest="initial"), build_task(ended_unix_s=NOW_S - 8 * DAY_S)]
+    chain = SimpleNamespace(read=lambda *_: len(tasks), task=lambda number: tasks[number - 1])
+    clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
+    validate = Mock(side_effect=[InnerJobError("no hospital is connected"), None, None, None])
+    scheduler = validation.ValidationScheduler("node", lambda: chain, validate, clock)
+    scheduler.run_once()
+    tasks[2].is_over = True
+    scheduler.run_once()
+    clock.monotonic_s = lambda: 3600
+    scheduler.run_once()
+    scheduler.run_once()
+    assert [each.args[0] for each in validate.call_args_list] == [1, 2, 3, 1]
+
+
+def test_a_report_survives_the_hubs_outage_and_a_smaller_repeat(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, smaller, larger = reports = [
+        NetworkValidation(
+            task_digest=ZERO_DIGEST,
+            model_digest=ZERO_DIGEST,
+            statistics=ValidationStatistics(sites=sites, test=CohortStatistics()),
+        )
+        for sites in (2, 1, 3)
+    ]
+    hub = Mock(report_validation=Mock(side_effect=[ConnectionError, None, None]))
+    monkeypatch.setattr(validation, "_run_job", Mock(side_effect=reports))
+    monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: build_task()))
+    monkeypatch.setattr(validation, "build_hub_transport", Mock())
+    monkeypatch.setattr(validation, "Client", Mock(return_value=nullcontext(hub)))
+    arguments = Mock(state_folder=tmp_path), Mock(), 1, str
+    with pytest.raises(ConnectionError):
+        validation.report_validation(*arguments)
+    with pytest.raises(InnerJobError):
+        validation.report_validation(*arguments, repeat=True)
+    assert validation.report_validation(*arguments) == first
+    assert validation.report_validation(*arguments, repeat=True) == larger
+    assert smaller not in [each.args[2] for each in hub.report_validation.call_args_list]
