@@ -31,9 +31,9 @@ from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
 from contracts.validation.results import VALIDATION_FILE, Validation
-from tier_local.data.cells import has_value, parse_text
+from tier_local.data.cells import parse_text
 from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
-from tier_local.data.layout import Header, Layout, get_nested
+from tier_local.data.layout import Header
 from tier_local.data.mapping import SiteMapping, TomlSource
 from tier_local.data.records import InvalidRecordError, Message, sample_evenly
 from tier_local.data.row_files import RowFile
@@ -376,7 +376,7 @@ class Run:
             layout = self._kind.detect_input_layout(
                 file, self._select_input_columns(file, named) | own.absent
             )
-            patients = _read_patient_cells(file, layout)
+            patients = layout.read_patient_cells(file)
             for row in check.read(file, layout):
                 try:
                     examples.append(self._kind.parse_input(layout, row.require_fields()))
@@ -552,13 +552,3 @@ def _read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:
         return model.model_validate_json(read_input(file, what))
     except ValidationError as error:
         raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
-
-
-def _read_patient_cells(file: RowFile, layout: Layout) -> dict[int, Any]:
-    """Return the patient column by row number, not normalized, so that results can be joined to the file."""
-    return {
-        row.number: cell
-        for column in reversed(layout.columns.get("patient", ()))
-        for row in file.rows()
-        if isinstance(row.fields, Mapping) and has_value(cell := get_nested(row.fields, column))
-    }

@@ -146,9 +146,12 @@ def write_partition(
     Raises:
         InvalidInputError: A hospital has too few records to hold any out.
     """
+    excluded = dict(checked.excluded)
     for network, sites in partition.items():
         for site, indices in sites.items():
             own = checked.select(indices)
+            # Among hospitals that were drawn at random, the first gets the rejected rows.
+            own.excluded = {name: excluded.pop(name) for name in excluded.keys() & {*own.sites, ""}}
             # Numbers stand in for the identifiers, so that the files are reproducible but name nobody.
             numbers = {patient: number for number, patient in enumerate(own.patients)}
             pseudonyms = [numbers[each].to_bytes(16) for each in own.patients]

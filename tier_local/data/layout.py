@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Any
 
 from contracts.sanitize import sanitize_excerpt
-from tier_local.data.cells import parse_cell
+from tier_local.data.cells import has_value, parse_cell
 from tier_local.data.row_files import Row, RowFile
 from tier_local.errors import InvalidInputError
 
@@ -36,6 +36,15 @@ class Layout:
     def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
         """Return one row for each of the file's records. `convert` applies if the task names columns."""
         return file.rows()
+
+    def read_patient_cells(self, file: RowFile) -> dict[int, Any]:
+        """Return the patient column by row number, not normalized, and also for the unusable rows."""
+        return {
+            row.number: cell
+            for column in reversed(self.columns.get("patient", ()))
+            for row in file.rows()
+            if isinstance(row.fields, Mapping) and has_value(cell := get_nested(row.fields, column))
+        }
 
 
 class Header:

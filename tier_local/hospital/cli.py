@@ -115,6 +115,7 @@ def init(
     from collegium.machine.installation import Installation
     from collegium.system.privileges import find_owner
     from tier_local.data.records import RECORD_FILES
+    from tier_local.data.rejected import REJECTED_FILE
     from tier_local.hospital.units import render_hospital_units
     from tier_local.models.model_cache import add_by_name
     from tier_local.provisioning import hospital as hospitals
@@ -162,7 +163,7 @@ def init(
         records is not None
         and records.is_dir()
         and find_owner(home) is not None
-        and grant_read_access(owner_name(home), records, RECORD_FILES)
+        and grant_read_access(owner_name(home), records, (*RECORD_FILES, REJECTED_FILE))
     )
     if model is not None:
         typer.echo(f"fetching {model} …", err=True)

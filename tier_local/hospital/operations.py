@@ -37,6 +37,7 @@ from tier_local.data.records import (
     hash_record_lines,
     is_plain_patient_id,
 )
+from tier_local.data.rejected import REJECTED_FILE
 from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
 from tier_local.hospital.datasets import DatasetProtection
@@ -332,7 +333,7 @@ class Hospital:
         self.require_own_data_folder()
         folder = self._find_dataset(name)
         self.get_protection(name).clear()
-        for file in RECORD_FILES:
+        for file in (*RECORD_FILES, REJECTED_FILE):
             (folder / file).unlink(missing_ok=True)
         if folder != self.settings.data_folder and not any(folder.iterdir()):
             folder.rmdir()
@@ -774,6 +775,7 @@ class Hospital:
             revoke_others=choices.revoke_others,
         ) as revoked:
             write_lines(dataset.folder, files)
+            checked.count_excluded().write(dataset.folder)
         return checked.summarize(split) | {"dataset": dataset.name, "revoked": revoked}
 
     def _summarize_task(self, digest: str, name: str | None, policy: Policy) -> TaskSummary:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from collegium.system.sandbox import Sandbox
 from tier_local.data.records import RECORD_FILES
+from tier_local.data.rejected import REJECTED_FILE
 from tier_local.devices import may_use_gpu
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.provisioning.members import find_members_folder
@@ -117,6 +118,6 @@ def has_dedicated_folder(site: SiteFile) -> bool:
     Otherwise it may read only the file that exists at start-up.
     """
     own = {site.policy_file, site.data_folder, site.state_folder, site.model_cache}
-    own |= {site.data_folder / name for name in RECORD_FILES}
+    own |= {site.data_folder / name for name in (*RECORD_FILES, REJECTED_FILE)}
     # Empty files, such as the kill switch, reveal nothing.
     return all(path in own or path.lstat().st_size == 0 for path in site.policy_file.parent.iterdir())

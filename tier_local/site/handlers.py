@@ -187,7 +187,9 @@ class _Handlers:
         records, boundary = self.permit.records(kind, RecordCache()), ErrorBoundary()
         binned = bin_records(kind, records.selection, boundary)
         self.permit.site.log_skipped(boundary.pop_causes())
-        return results.Counts(self.permit.mechanism.count(kind.list_bins(), binned))
+        return results.Counts(
+            self.permit.mechanism.count(kind.list_bins(), binned, records.selection.excluded)
+        )
 
     def _validate(self, request: Validate) -> results.Performance:
         permit = self.permit

@@ -31,7 +31,7 @@ from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
 from tier_local.site.policy.schema import Policy
-from tier_local.site.records import Dataset, Part, RecordStore, Selection
+from tier_local.site.records import Dataset, Excluded, Part, RecordStore, Selection
 from tier_local.site.results import FromRecords, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
@@ -103,7 +103,7 @@ class Mechanism(ABC):
         """Return each adapter's summed losses on the held-out records. The parent must come first."""
 
     @abstractmethod
-    def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
+    def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
         """Count the records by label and by feature."""
 
     @abstractmethod
@@ -187,9 +187,9 @@ class _Plain(Mechanism):
         self._scope.site.log_skipped(boundary.pop_causes())
         return learner.evaluate(adapters, adjusted, progress, selection.is_pooled)
 
-    def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
+    def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
         min_records = self._scope.require_policy().min_group_records
-        return compute_statistics(bins, self._strata, binned, min_records)
+        return compute_statistics(bins, self._strata, binned, excluded, min_records)
 
     def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
         return summarize_in_groups(kind, test, heldout, self._scope.require_policy().min_group_records)
@@ -298,8 +298,8 @@ class _Private(Mechanism):
             for name, total in zip(adapters, sums_A, strict=True)
         }
 
-    def count(self, bins: BinNames, binned: Sequence[BinnedRecord]) -> DatasetStatistics:
-        return compute_private_statistics(bins, self._strata, binned, self._settings)
+    def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
+        return compute_private_statistics(bins, self._strata, binned, excluded, self._settings)
 
     def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
         return summarize_privately(kind, test, heldout, self._settings)

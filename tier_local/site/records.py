@@ -21,6 +21,7 @@ from tier_local.data.records import (
     read_records,
     read_records_by_line,
 )
+from tier_local.data.rejected import RejectedCounts
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.rules import Rule
@@ -36,6 +37,15 @@ _FILES = {"evaluate": HELDOUT_FILE, "test": TEST_FILE}
 _MAX_LOGGED_REASONS = 3
 
 
+@dataclass(frozen=True)
+class Excluded:
+    """What a data set's count leaves out: rows that were never registered, and two kinds of records."""
+
+    rejected: RejectedCounts = field(default_factory=RejectedCounts)
+    withdrawn: Sequence[Record] = ()
+    unusable: Sequence[Record] = ()
+
+
 @dataclass(frozen=True, eq=False)
 class Selection:
     """The records that a request may use. Training gets no held-out ones, and a vote only those.
@@ -46,6 +56,7 @@ class Selection:
         is_pooled: For each held-out record of a plain vote, whether its loss is summed across strata.
         test: The test records. A server can only have them counted, or validate a model on them.
         is_external: Whether the hospital only validates, so that `test` has the records of all its files.
+        excluded: In a statistics job, what none of the parts has.
     """
 
     training: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
@@ -53,6 +64,7 @@ class Selection:
     is_pooled: Sequence[bool] = ()
     test: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     is_external: bool = False
+    excluded: Excluded = Excluded()
 
     @property
     def parts(self) -> tuple[Dataset, Dataset, Dataset]:
@@ -199,7 +211,8 @@ class RecordStore:
             case "evaluate":
                 return Selection(heldout=read(use))
             case "statistics":
-                return Selection(read("train"), read("evaluate"), test=read("test"))
+                selection = Selection(read("train"), read("evaluate"), test=read("test"))
+                return replace(selection, excluded=self._find_excluded(selection.records))
         if self._validates_only():
             everything = read("train") + read("evaluate") + read("test")
             return Selection(test=self.without_used(everything, ()), is_external=True)
@@ -228,6 +241,20 @@ class RecordStore:
         round_info = consent.RoundInfo(spec.name, spec.digest, job.round_number, job.parent_digest, use)
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))
+
+    def _find_excluded(self, usable: Sequence[Record]) -> Excluded:
+        known, privacy = {(each.identity, each.patient) for each in usable}, self._scope.spec.privacy
+        others = [
+            each
+            for each in InventoryPermit(self._site.data_folder).read_all()
+            if (each.identity, each.patient) not in known
+            and (each.patient or privacy is None or privacy.unit == "record")
+        ]
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            unusable = ledger.without_withdrawn(others)
+        kept = set(map(id, unusable))
+        withdrawn = [each for each in others if id(each) not in kept]
+        return Excluded(RejectedCounts.read(self._site.data_folder), withdrawn, unusable)
 
     def _validates_only(self) -> bool:
         digest = self._scope.spec.digest

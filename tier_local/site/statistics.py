@@ -13,7 +13,7 @@ from tier_local.data.records import Record, group_by_unit
 from tier_local.kinds.base import AnyKind
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 from tier_local.site.policy.budgets import round_down_count
-from tier_local.site.records import Selection
+from tier_local.site.records import Excluded, Selection
 from tier_local.training.error_boundary import ErrorBoundary
 from tier_local.training.task_model import AnyExample
 
@@ -29,11 +29,13 @@ class BinnedRecord:
         record: The record.
         is_heldout: Whether it is a held-out one.
         bins: The name of its bin, by feature.
+        is_test: Whether it is a test record.
     """
 
     record: Record
     is_heldout: bool
     bins: Mapping[str, str]
+    is_test: bool = False
 
 
 def bin_records(kind: AnyKind, selection: Selection, boundary: ErrorBoundary) -> list[BinnedRecord]:
@@ -45,7 +47,7 @@ def bin_records(kind: AnyKind, selection: Selection, boundary: ErrorBoundary) ->
         return {feature: names[feature][index] for feature, index in indices}
 
     return [
-        BinnedRecord(record, part is selection.heldout, bins)
+        BinnedRecord(record, part is selection.heldout, bins, part is selection.test)
         for part in selection.parts
         for record, example in zip(part.records, part.examples, strict=True)
         if (bins := boundary.attempt("counting", partial(assign, example))) is not None
@@ -53,7 +55,11 @@ def bin_records(kind: AnyKind, selection: Selection, boundary: ErrorBoundary) ->
 
 
 def compute_statistics(
-    bins: BinNames, strata: Sequence[str], binned: Sequence[BinnedRecord], min_cell_size: int
+    bins: BinNames,
+    strata: Sequence[str],
+    binned: Sequence[BinnedRecord],
+    excluded: Excluded,
+    min_cell_size: int,
 ) -> DatasetStatistics:
     """Count a site's usable records by label and by each feature's bins.
 
@@ -64,6 +70,7 @@ def compute_statistics(
         bins: The kind's bins, which follow from the task alone.
         strata: The names of the task's labels or strata.
         binned: The records of all parts of the data set.
+        excluded: What they leave out.
         min_cell_size: A cell with fewer patients is reported as 0.
     """
 
@@ -76,21 +83,46 @@ def compute_statistics(
         return round_down_count(sum(min(each, limit) for each in by_patient), min_cell_size)
 
     patients = round_down_count(len({each.record.patient for each in binned} - {None}), min_cell_size)
-    return _count_cells(bins, strata, binned, count).model_copy(update={"patients": patients})
+    left_out = {
+        "rejected": round_down_count(excluded.rejected.records, min_cell_size),
+        "withdrawn": count(excluded.withdrawn),
+        "unusable": count(excluded.unusable),
+    }
+    return _count_cells(bins, strata, binned, count).model_copy(
+        update={"patients": patients, "excluded": left_out}
+    )
 
 
 def compute_private_statistics(
-    bins: BinNames, strata: Sequence[str], binned: Sequence[BinnedRecord], settings: DifferentialPrivacy
+    bins: BinNames,
+    strata: Sequence[str],
+    binned: Sequence[BinnedRecord],
+    excluded: Excluded,
+    settings: DifferentialPrivacy,
 ) -> DatasetStatistics:
     """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise."""
     patients = group_by_unit([each.record for each in binned], settings.unit)
     sample = [binned[index] for (index,) in sample_patients(patients, 1.0, 1)]
-    # A record adds 1 to the total, to the held-out total, to its label, and to one bin of each feature.
+    # A record adds 1 to the total, to that of its part, to its label, and to one bin of each feature.
     std = settings.statistics_noise_multiplier * math.sqrt(3 + min(len(bins), MAX_FEATURES))
-    counts = _count_cells(
-        bins, strata, sample, lambda cell: max(0, round(len(cell) + sample_gaussian(1, std)[0]))
+
+    def add_noise(count: int) -> int:
+        return max(0, round(count + float(sample_gaussian(1, std)[0])))
+
+    # A patient without a usable record is in none of those counts, and in one of these.
+    included, unusable, withdrawn = (
+        {each.get_unit_id(settings.unit) for each in records}
+        for records in ([each.record for each in sample], excluded.unusable, excluded.withdrawn)
     )
-    return counts.model_copy(update={"patients": counts.records if settings.unit == "patient" else 0})
+    left_out = {
+        "rejected": add_noise(excluded.rejected.patients),
+        "withdrawn": add_noise(len(withdrawn - unusable - included)),
+        "unusable": add_noise(len(unusable - included)),
+    }
+    counts = _count_cells(bins, strata, sample, lambda cell: add_noise(len(cell)))
+    return counts.model_copy(
+        update={"patients": counts.records if settings.unit == "patient" else 0, "excluded": left_out}
+    )
 
 
 def _count_cells(
@@ -107,6 +139,7 @@ def _count_cells(
         sites=1,
         records=count([each.record for each in binned]),
         heldout_records=count([each.record for each in binned if each.is_heldout]),
+        test_records=count([each.record for each in binned if each.is_test]),
         patients=0,
         labels={name: count(cells[None, name]) for name in strata if len(strata) > 1},
         features={

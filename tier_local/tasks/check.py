@@ -7,6 +7,7 @@ Shapes: N usable records.
 """
 
 import json
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -19,6 +20,7 @@ import numpy as np
 from collegium.cli.output import print_status
 from collegium.system.files import atomic_writer
 from contracts.task.data import Data, get_strata
+from tier_local.data.cells import parse_patient
 from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.data.identifiers import Detector, count_identifiers, match_patterns
 from tier_local.data.layout import Header, Layout
@@ -34,6 +36,7 @@ from tier_local.data.records import (
     parse_record,
     read_records,
 )
+from tier_local.data.rejected import RejectedCounts
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split, split_independently, split_patients, split_records
 from tier_local.data.tables import DataSource, PooledTable, open_tables
@@ -77,6 +80,7 @@ class CheckResult:
         lengths: Tokens per record, including the completion, before truncation. Also covers records that were
             rejected as too long.
         rejected: The rejected records, by reason.
+        excluded: Their number by site, which is "" without a site column.
         truncated: Number of usable records that will be truncated.
         windowed: Number of usable records that will be split into windows.
         features: For each feature, the number of usable records in each of its bins.
@@ -89,6 +93,7 @@ class CheckResult:
     strata: list[int] = field(default_factory=list)
     lengths: list[int] = field(default_factory=list)
     rejected: dict[str, Rejections] = field(default_factory=dict)
+    excluded: dict[str, RejectedCounts] = field(default_factory=dict)
     truncated: int = 0
     windowed: int = 0
     patients: list[str] = field(default_factory=list)
@@ -106,6 +111,13 @@ class CheckResult:
         for index, patient in enumerate(self.patients):
             records[index] = replace(records[index], patient=sha256(patient.encode()).digest())
         return records
+
+    def count_excluded(self) -> RejectedCounts:
+        """Return the sum of `excluded`."""
+        counts = self.excluded.values()
+        return RejectedCounts(
+            records=sum(each.records for each in counts), patients=sum(each.patients for each in counts)
+        )
 
     def select(self, indices: Iterable[int]) -> Self:
         """Return a copy with only some of the usable records. The counts still describe all rows."""
@@ -203,6 +215,7 @@ def check_data(
     rows = (
         (file, layout, row) for file, layout in result.layouts.items() for row in check.read(file, layout)
     )
+    unusable = defaultdict[RowFile, list[int]](list)
     for done, (file, layout, row) in enumerate(rows, 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
@@ -218,6 +231,7 @@ def check_data(
         except (InvalidRecordError, InvalidInputError) as reason:
             name = f"{file.path.name} " if len(result.layouts) > 1 else ""
             result.rejected.setdefault(str(reason), Rejections()).add(f"{name}{file.unit} {row.number}")
+            unusable[file].append(row.number)
             continue
         result.lines.append(line)
         result.strata.append(record.stratum)
@@ -231,7 +245,25 @@ def check_data(
     on_contradictions(contradictions)
     if not result.lines:
         raise InvalidInputError(f"no record is usable\n{result}")
+    result.excluded = _count_by_site(result, unusable)
     return result
+
+
+def _count_by_site(
+    result: CheckResult, unusable: Mapping[RowFile, Sequence[int]]
+) -> dict[str, RejectedCounts]:
+    """Count the rows with these numbers. No patient counts twice, as differential privacy requires."""
+    records, patients, seen = Counter[str](), Counter[str](), set(result.patients)
+    for file, numbers in unusable.items():
+        cells = result.layouts[file].read_patient_cells(file)
+        for number in numbers:
+            site = file.sites.get(number, "") if isinstance(file, PooledTable) else ""
+            records[site] += 1
+            with suppress(InvalidRecordError):
+                patient = parse_patient(cells.get(number)) if result.patients else f"{file.path} {number}"
+                patients[site] += patient not in seen
+                seen.add(patient)
+    return {site: RejectedCounts(records=count, patients=patients[site]) for site, count in records.items()}
 
 
 def _detect_layouts(
@@ -318,6 +350,7 @@ def write_split(
     """Write the files of `split_lines` into a folder. Raises as that and `write_lines` do."""
     split, files = split_lines(checked, patient_hashes, is_private=is_private)
     write_lines(folder, files)
+    checked.count_excluded().write(folder)
     return split
 
 

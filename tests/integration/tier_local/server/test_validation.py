@@ -10,6 +10,7 @@ from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
+from tier_local.data.rejected import RejectedCounts
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.rules import Rule
 from tier_local.site.policy.approval import build_grant
@@ -52,6 +53,18 @@ def test_patients_who_trained_are_never_tested(table: DraftedTask, tmp_path: Pat
     site.run("waive", "default", "--yes")
     grant(site, table, "statistics")
     assert count_tested(site, table) == before
+
+
+def test_the_cohort_accounts_for_every_row(table: DraftedTask, tmp_path: Path) -> None:
+    unlabelled = [row | {"label": None} for row in 2 * make_table(10, seed=1) + ROWS[:5]]
+    (site := Site(tmp_path)).join(table, rows=ROWS + unlabelled)
+    assert RejectedCounts.read(tmp_path / "records") == RejectedCounts(records=25, patients=10)
+    site.hospital.withdraw([], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
+    found = decode_success(site.request(table, "statistics")).statistics
+    assert (found.records, found.excluded) == (390, {"rejected": 25, "withdrawn": 10, "unusable": 0})
+    assert 0 <= count_tested(site, table) - found.test_records < 5
+    site.join(table)
+    assert decode_success(site.request(table, "statistics")).statistics.excluded["rejected"] == 0
 
 
 @pytest.mark.slow
