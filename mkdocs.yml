@@ -87,6 +87,7 @@ nav:
           - how-to/validation.md
           - how-to/simulate.md
           - how-to/survival.md
+          - how-to/study-report.md
           - how-to/continue.md
           - how-to/serve.md
           - how-to/workflows.md

@@ -448,6 +448,28 @@ class Run:
         kind.export(self.spec, tensors, options, Path(out))
         return Path(out)
 
+    def report(self, file: str | Path) -> Path:
+        """Write the validated model's study report, an HTML file organised by TRIPOD+AI; return its path."""
+        from collegium.study.report import Study
+
+        if self.validation is None:
+            raise InvalidInputError(
+                f"{self.folder} has no validation; download the model again once it is validated"
+            )
+        study = Study(
+            self.spec,
+            self.validation,
+            rounds=sum(each.outcome == "final" for each in self.rounds) if self.rounds else None,
+            is_simulation=bool(self.rounds),
+            warnings=[f"Relaxed rule: {rule}" for rule in self.relaxed_rules],
+        )
+        make_output_folder(Path(file).parent)
+        try:
+            atomic_write(Path(file), study.render().encode())
+        except OSError as error:
+            raise InvalidInputError(f"cannot write {file}: {error.strerror}") from None
+        return Path(file)
+
     def plot(self, file: str | Path | None = None) -> Figure:
         """Return a Matplotlib figure of each network's validation loss by round; save it to any `file`."""
         from tier_local.evaluation.figures import ResultFigure, style_axes

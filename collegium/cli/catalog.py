@@ -39,7 +39,7 @@ CATALOG = {
     "admin": CommandInfo(_ADMINS, "Manage enrolments, API tokens, sign-ins and webhooks.", "hub"),
     "council": CommandInfo(_ADMINS, "Sign governance actions; fund tasks and settle payouts.", "council"),
     "task": CommandInfo(_ADMINS, "List, pause and cancel tasks; follow rounds; fetch artifacts.", "hub"),
-    "models": CommandInfo(_ADMINS, "List trained adapters and manage task templates.", "hub"),
+    "models": CommandInfo(_ADMINS, "Download models and study reports; manage task templates.", "hub"),
     "verify": CommandInfo(_VALIDATORS, "Recompute a task from the chain and its artifacts."),
     "verdicts": CommandInfo(_VALIDATORS, "Check and count validators' signed verdicts."),
     "audit": CommandInfo(_VALIDATORS, "Export the hub's audit log and verify its integrity.", "hub"),

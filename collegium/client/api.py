@@ -259,6 +259,12 @@ class Client(Session):
             atomic_write(folder / VALIDATION_FILE, found.model_dump_json().encode())
         return found
 
+    def study_report(self, task: int, model: str | None = None) -> str:
+        """Return the study report of a task's validated model, by default of the latest, as HTML."""
+        return self.send(
+            "GET", f"/v1/tasks/{task}/study-report", params={"model": model} if model else {}
+        ).text
+
     def compare_models(self, a: str, b: str) -> ComparisonResponse:
         """Return the evaluation metrics of model ``b`` minus those of model ``a``. Both are digests."""
         return parse_response(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))

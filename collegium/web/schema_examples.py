@@ -107,7 +107,8 @@ class Examples:
             case "object":
                 made = {key: self.build(each, key) for key, each in schema.get("properties", {}).items()}
                 if not made and isinstance(schema.get("additionalProperties"), dict):
-                    return {"example": self.build(schema["additionalProperties"], "")}
+                    key = schema.get("propertyNames", {}).get("enum", ["example"])[0]
+                    return {key: self.build(schema["additionalProperties"], "")}
                 return made
             case "array":
                 return [self.build(schema.get("items", {}), name)]

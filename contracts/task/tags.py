@@ -15,6 +15,7 @@ class Tags:
         record_format: The form in which a site stores its records.
         generates_text: The model has a vocabulary and answers prompts, so one can chat with it.
         learns_free_text: It is trained to write text from the records, and so may repeat it.
+        is_tabular: The model is an MLP or linear, on z-scores, one-hot categories and missing indicators.
         has_censoring: The target is a duration, and `data.event` says whether the event ended it.
         stores_deltas: With the method `full`, an adapter holds differences from the base model.
         freezes_base_model: The method `full` trains only a new head.
@@ -25,6 +26,7 @@ class Tags:
     record_format: RecordFormat = "columns"
     generates_text: bool = False
     learns_free_text: bool = False
+    is_tabular: bool = False
     has_censoring: bool = False
     stores_deltas: bool = False
     freezes_base_model: bool = False
@@ -39,6 +41,7 @@ class Tags:
 
 # Unlike that of a deep model, its honest update rarely overshoots on the records of other networks.
 _SMALL_MLP = Tags(score_step=1.0)
+_TABULAR = replace(_SMALL_MLP, is_tabular=True)
 _CAUSAL_LM = Tags(generates_text=True, stores_deltas=True, peft_task_type="CAUSAL_LM")
 BUILTIN_TAGS: Mapping[str, Tags] = {
     "chat": replace(_CAUSAL_LM, record_format="conversation", learns_free_text=True),
@@ -47,9 +50,9 @@ BUILTIN_TAGS: Mapping[str, Tags] = {
     "embedding-classification": Tags(freezes_base_model=True),
     "forecasting": _SMALL_MLP,
     "image-classification": Tags(),
-    "tabular-classification": _SMALL_MLP,
-    "tabular-regression": _SMALL_MLP,
-    "tabular-survival": replace(_SMALL_MLP, has_censoring=True),
+    "tabular-classification": _TABULAR,
+    "tabular-regression": _TABULAR,
+    "tabular-survival": replace(_TABULAR, has_censoring=True),
     "text-classification": Tags(peft_task_type="SEQ_CLS"),
     "token-classification": Tags(peft_task_type="TOKEN_CLS"),
 }

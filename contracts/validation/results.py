@@ -8,7 +8,7 @@ from typing import Self
 from pydantic import Field
 
 from contracts.api.base import ResponseModel
-from contracts.api.statistics import DatasetStatistics
+from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
 from contracts.validation.estimates import Z_95, Estimate
@@ -75,6 +75,19 @@ class NetworkResult(ResponseModel):
     hospitals: dict[str, CohortResult]
 
 
+class CohortCounts(ResponseModel):
+    """The sum of the networks' `DatasetStatistics`, which may exceed the limits of a single report."""
+
+    sites: int
+    records: int
+    heldout_records: int
+    test_records: int
+    excluded: dict[Exclusion, int]
+    patients: int
+    labels: dict[str, int]
+    features: dict[str, dict[str, int]]
+
+
 class Validation(ResponseModel):
     """A model's metrics on the test patients of all networks that have reported. It prints as a table.
 
@@ -93,7 +106,7 @@ class Validation(ResponseModel):
     subgroups: dict[str, dict[str, CohortResult]]
     recalibration: Recalibration | None
     before_recalibration: CohortResult | None
-    cohort: DatasetStatistics | None
+    cohort: CohortCounts | None
 
     @classmethod
     def combine(cls, reports: Mapping[str, NetworkValidation]) -> Self:
@@ -128,7 +141,7 @@ class Validation(ResponseModel):
             subgroups={column: compute_all(groups) for column, groups in total.subgroups.items()},
             recalibration=recalibration if is_changed else None,
             before_recalibration=CohortResult.compute(total.test, Recalibration()) if is_changed else None,
-            cohort=DatasetStatistics.total(cohorts) if cohorts else None,
+            cohort=CohortCounts.from_source(DatasetStatistics.total(cohorts)) if cohorts else None,
         )
 
     def __str__(self) -> str:

@@ -178,7 +178,13 @@ class RiskTable:
     def compute_baselines(self) -> dict[str, float]:
         """Return the metrics of giving every patient the prevalence as their risk."""
         prevalence = self.events / self.records
-        return {"auroc": 0.5, "auprc": prevalence, "brier": prevalence * (1 - prevalence)}
+        return {
+            "auroc": 0.5,
+            "auprc": prevalence,
+            "brier": prevalence * (1 - prevalence),
+            "accuracy": max(prevalence, 1 - prevalence),
+            "loss_nats": -sum(each * math.log(each) for each in (prevalence, 1 - prevalence)),
+        }
 
     def compute_curves(self) -> RiskCurves:
         """Return the ROC, calibration and decision curves."""

@@ -115,6 +115,7 @@ def simulate(
         threads=threads,
     )
     comparisons = {name: each.read_comparison() for name, each in run.hospitals.items()}
+    study = run.validation and str(run.report(run.folder / "study-report.html"))
     report = {
         "folder": str(run.folder),
         "task_digest": run.spec.digest,
@@ -122,11 +123,12 @@ def simulate(
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
         "relaxed_rules": run.relaxed_rules,
         "validation": run.validation and run.validation.model_dump(mode="json"),
+        "study_report": study,
         "hospitals": {name: json.loads(each.model_dump_json()) for name, each in comparisons.items()},
     }
     cache = "" if model_cache == DEFAULT_CACHE else f" --model-cache {model_cache}"
     lines = [
-        *([f"{run.validation}\n"] if run.validation else []),
+        *([f"{run.validation}\nstudy report: {study}\n"] if run.validation else []),
         *(f"{name}\n{each}\n" for name, each in comparisons.items()),
         *(f"relaxed: {rule}" for rule in run.relaxed_rules),
         f"a proposal has {report['proposal_bytes']:,} bytes",

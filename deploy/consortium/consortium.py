@@ -87,6 +87,7 @@ class Consortium:
         *,
         threads: int = 1,
         policy: Mapping[str, object] | None = None,
+        hospital_policies: Mapping[str, Mapping[str, object]] | None = None,
         approval: ApprovalOptions = DEFAULT_APPROVAL,
         external: Collection[Path] = (),
     ) -> Self:
@@ -95,7 +96,7 @@ class Consortium:
         The grant is the default of `hospital approve`, but for `approval`, and covers the terms' rounds.
         Hospitals also opt in to what the task needs, such as sharing gradients, and `min_seats` falls to the
         number of networks. `list_relaxed_rules` reports those two. A hospital whose folder is in `external`
-        only validates.
+        only validates. `hospital_policies` has further changes, by `NETWORK/HOSPITAL`.
 
         Raises:
             InnerRoundError: The changed policy is invalid.
@@ -110,7 +111,11 @@ class Consortium:
                     site,
                     folder,
                     task.spec,
-                    {**(find_opt_ins(task.spec, trainers) if site in trainers else {}), **(policy or {})},
+                    {
+                        **(find_opt_ins(task.spec, trainers) if site in trainers else {}),
+                        **(policy or {}),
+                        **(hospital_policies or {}).get(f"{name}/{site}", {}),
+                    },
                     approval if site in trainers else validating,
                 )
                 for site, folder in folders.items()

@@ -55,6 +55,7 @@ def simulate(
     personalize: bool = False,
     terms: Mapping[str, object] | None = None,
     policy: Mapping[str, object] | None = None,
+    hospital_policies: Mapping[str, Mapping[str, object]] | None = None,
     malicious: Collection[str] = (),
     deployed: bool = False,
     out: str | Path | None = None,
@@ -94,6 +95,7 @@ def simulate(
             own test patients. `Run.hospitals` has the results.
         terms: Changes to the task's terms, such as `{"proposers": 2, "tolerance": 0.5}`.
         policy: Changes to every hospital's policy, such as `{"min_group_records": 1}`.
+        hospital_policies: Further changes for single hospitals, by `NETWORK/HOSPITAL`.
         malicious: The networks that reverse and boost their updates, and vote against all others.
         deployed: Start NVFlare, Flower, the hub and a chain, and verify the rounds. Needs a source checkout.
         out: A new folder for the run. Default: the first of `run`, `run-2`, … that does not exist.
@@ -127,6 +129,9 @@ def simulate(
             folders, validating = _add_external(
                 task, external, site_column, network_column, mapping, folders, layout.data
             )
+        names = [f"{network}/{site}" for network, sites in folders.items() for site in sites]
+        if unknown := set(hospital_policies or ()).difference(names):
+            raise InvalidInputError(f"{min(unknown)!r} is not one of the hospitals: {', '.join(names)}")
         built, cache = task.build(layout.task), task.model_cache.resolve()
         approval = ApprovalOptions(accepts_initial_adapter=task.has_outside_start)
         consortium = Consortium.create(
@@ -136,6 +141,7 @@ def simulate(
             cache,
             threads=threads,
             policy=policy,
+            hospital_policies=hospital_policies,
             approval=approval,
             external=validating,
         )

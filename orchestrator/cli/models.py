@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
+from collegium.system.files import atomic_write
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
 
@@ -58,6 +59,19 @@ def download(
         f"downloaded the model of round {found.round} to {out}\n"
         f"{validation or 'no network has validated it yet; a later download may bring a recalibration'}",
     )
+
+
+@app.result_command("report")
+def write_report(
+    api: Hub,
+    task: TaskOption,
+    out: Annotated[Path, typer.Option(help="The HTML file to write.")] = Path("study-report.html"),
+    model: ModelOption = None,
+) -> CommandResult:
+    """Download a validated model's study report, organised by the TRIPOD+AI checklist."""
+    with translate_file_errors(out):
+        atomic_write(out, api.study_report(task, model).encode())
+    return CommandResult({"file": str(out)}, f"wrote {out}")
 
 
 @app.result_command("add-evaluation")

@@ -114,7 +114,7 @@ class HtmlRoute(APIRoute):
                 )
             except ApiError as error:
                 response = _error_page(request, error)
-            response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
+            response.headers.setdefault("Content-Security-Policy", _CONTENT_SECURITY_POLICY)
             return response
 
         return handle

@@ -21,6 +21,13 @@ MAX_RESULTS = 20
 class EvaluationRepository(Repository):
     """Reads evaluations of adapters on test sets."""
 
+    _validation: ValidationRecord | None = None
+
+    def get_validation(self, task: int, model: str) -> ValidationRecord | None:
+        """Return a model's validation. Holding on to it lets the session return it again without a query."""
+        self._validation = self._session.get(ValidationRecord, (task, model))
+        return self._validation
+
     def list_for_task(
         self, task: int, after: Key | None = None, limit: int | None = None
     ) -> list[EvaluationRecord]:

@@ -16,6 +16,7 @@ from contracts.api.models import (
     ModelCardResponse,
     ModelResponse,
     NetworkResponse,
+    ValidationSummaryResponse,
 )
 from contracts.api.status import Privacy
 from contracts.protocol.settlement import Standing
@@ -110,8 +111,12 @@ def build_model_card(
     spec = load_spec(artifacts, terms.spec_digest)
     history, results = evaluations.list_for_card(state.task, state.round, digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
+    stored = evaluations.get_validation(state.task, digest)
     (model,) = _model_views(
-        unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
+        unit,
+        [state],
+        {each.digest: EvaluationResponse.from_source(each) for each in results[:1]},
+        {(state.task, digest): ValidationSummaryResponse.model_validate(stored.summary)} if stored else {},
     )
     limits: dict[CardLimitation, bool] = {
         "recalibrated": model.validation is not None and model.validation.is_recalibrated,
@@ -213,7 +218,10 @@ def _contributors(
 
 
 def _model_views(
-    unit: UnitOfWork, states: Sequence[RoundState], evaluations: dict[str, EvaluationResponse] | None = None
+    unit: UnitOfWork,
+    states: Sequence[RoundState],
+    evaluations: dict[str, EvaluationResponse] | None = None,
+    validations: dict[tuple[int, str], ValidationSummaryResponse] | None = None,
 ) -> list[ModelResponse]:
     tasks = unit[ProjectionRepository].get_tasks({state.task for state in states})
     nodes = {proposal.node for state in states for proposal in state.proposals}
@@ -222,7 +230,8 @@ def _model_views(
         evaluations = unit[EvaluationRepository].largest_by_digest(
             {state.aggregate_digest or "" for state in states}
         )
-    validations = unit[EvaluationRepository].load_validation_summaries(list(tasks))
+    if validations is None:
+        validations = unit[EvaluationRepository].load_validation_summaries(list(tasks))
     return [
         ModelResponse.from_source(
             state,

@@ -3,6 +3,7 @@
 from functools import cached_property
 
 from collegium.web.errors import NotFoundError
+from contracts.api.models import MetricResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
@@ -10,6 +11,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
+from orchestrator.models.queries import EvaluationRepository
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.responses import build_task_responses
@@ -70,6 +72,17 @@ class Consortium:
         """The open round of each task, keyed by task number, without gas usage."""
         states = self.chain.open_rounds()
         return {each.task: build_round_response(self.unit, each, {}, self.now_unix_s) for each in states}
+
+    @cached_property
+    def validated_metrics(self) -> dict[int, MetricResponse]:
+        """The main metric of each task's latest model, if that is validated, keyed by task number."""
+        latest = {number: each.parent_digest for number, each in self.tasks.items() if not each.forged_round}
+        found = self.unit[EvaluationRepository].load_validation_summaries(list(latest))
+        return {
+            task: each.metric
+            for (task, model), each in found.items()
+            if each.metric and model == latest[task]
+        }
 
     def requested_networks(self, task: TaskResponse) -> list[NodeResponse]:
         """Return the admitted networks that were asked to approve a task, or that approved it anyway."""

@@ -1,10 +1,12 @@
-"""REST endpoints for compliance reports, the overview and the progress of rounds."""
+"""REST endpoints for compliance and study reports, the overview and the progress of rounds."""
 
 from collections.abc import Generator
 from typing import Any
 
 from fastapi import APIRouter, Request, Response
+from fastapi.responses import HTMLResponse
 
+from collegium.study.report import CONTENT_SECURITY_POLICY
 from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.overview import OverviewResponse
@@ -16,12 +18,14 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.audit import export
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.models.routes import ModelInQuery
 from orchestrator.options import AppOptions
 from orchestrator.reports.alerts import build_overview
 from orchestrator.reports.consortium import Consortium
 from orchestrator.reports.evidence import EvidenceService
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import EARLIER_ROUNDS, load_progress
+from orchestrator.reports.study import build_study
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
@@ -62,6 +66,14 @@ def get_processing_record(task: TaskInPath, services: ServicesDep) -> Processing
     """Get the task's GDPR record of processing activities, and what the data controller must fill in."""
     with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
+
+
+@router.get("/tasks/{task}/study-report", tags=["models"], response_class=HTMLResponse, responses={409: {}})
+def get_study_report(task: TaskInPath, services: ServicesDep, model: ModelInQuery = None) -> HTMLResponse:
+    """Get a validated model's study report: one HTML file, organised by the TRIPOD+AI checklist."""
+    with services.database.read() as unit:
+        study = build_study(Consortium(unit, services.clock), services[ArtifactService].store, task, model)
+    return HTMLResponse(study.render(), headers={"Content-Security-Policy": CONTENT_SECURITY_POLICY})
 
 
 @router.get("/overview", tags=["health"])

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from pydantic import TypeAdapter, ValidationError
 from sqlalchemy import (
     ColumnElement,
+    Row,
     Select,
     bindparam,
     delete,
@@ -31,7 +32,7 @@ from sqlalchemy.orm import Session
 from collegium.web.errors import DatabaseUnavailableError
 from orchestrator.chain.projection.document_kinds import KINDS, Label, extract_labels
 from orchestrator.chain.projection.state import Projected, build_state_key
-from orchestrator.chain.projection.tables import DOCUMENTS, LABELS
+from orchestrator.chain.projection.tables import CURSOR, DOCUMENTS, LABELS
 
 Body = TypeVar("Body")
 
@@ -61,14 +62,20 @@ class DocumentStore:
         self._session = session
         self._in_memory: dict[type, dict[str, Any]] = {}
 
-    def preload(self, *kinds: type) -> None:
-        """Cache all current state objects of these types in one query. Use only in a read-only session."""
-        query = select(DOCUMENTS.c.kind, DOCUMENTS.c.key, DOCUMENTS.c.body).order_by(DOCUMENTS.c.key)
+    def preload(self, *kinds: type) -> Row[Any] | None:
+        """Cache all current state objects of these types in one query. Use only in a read-only session.
+
+        Returns:
+            A row with the columns of `CURSOR`, or None if there is no cursor or no such object.
+        """
+        columns = select(DOCUMENTS.c.kind, DOCUMENTS.c.key, DOCUMENTS.c.body, CURSOR)
+        query = columns.outerjoin_from(DOCUMENTS, CURSOR, true()).order_by(DOCUMENTS.c.key)
         current = DOCUMENTS.c.kind.in_([KINDS[kind] for kind in kinds]) & DOCUMENTS.c.replaced_block.is_(None)
         rows = self._session.execute(query.where(current)).all()
         for kind in kinds:
-            bodies = {key: body for name, key, body in rows if name == KINDS[kind]}
+            bodies = {key: body for name, key, body, *_ in rows if name == KINDS[kind]}
             self._in_memory[kind] = dict(zip(bodies, _parse(kind, bodies.values()), strict=True))
+        return rows[0] if rows and rows[0].number is not None else None
 
     def get(self, kind: type[Body], key: str) -> Body | None:
         """Return the current state object of type `kind`, such as a task or round, under `key`; else None."""

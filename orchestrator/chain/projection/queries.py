@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from functools import cached_property
-from typing import Literal
+from typing import Any, Literal
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import Row, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from collegium.web.keyset import Key
@@ -62,13 +62,12 @@ class ProjectionRepository(Repository):
     @cached_property
     def _cursor(self) -> tuple[Block | None, int | None]:
         row = self._session.execute(select(CURSOR)).first()
-        if row is None:
-            return None, None
-        return Block(row.number, row.hash, row.parent_hash, row.timestamp_unix_s), row.final_number
+        return (None, None) if row is None else _parse_cursor(row)
 
     def preload(self) -> None:
-        """Preload the council, nodes and tasks in one query. Use only in a read-only unit of work."""
-        self._documents.preload(CouncilState, NodeState, TaskState)
+        """Preload the council, nodes, tasks and cursor in one query. Use only in a read-only unit of work."""
+        if (row := self._documents.preload(CouncilState, NodeState, TaskState)) is not None:
+            self._cursor = _parse_cursor(row)
 
     def last_block(self) -> Block | None:
         """Return the last indexed block, or None if nothing is indexed."""
@@ -323,3 +322,7 @@ class ProjectionRepository(Repository):
 def _task_and_round(key: str) -> tuple[int, int]:
     task, number = key.split("/")
     return int(task), int(number)
+
+
+def _parse_cursor(row: Row[Any]) -> tuple[Block, int]:
+    return Block(row.number, row.hash, row.parent_hash, row.timestamp_unix_s), row.final_number

@@ -5,14 +5,20 @@ from typing import Annotated, Literal
 from fastapi import Query
 from fastapi.responses import Response
 
+from collegium.study.plots import CurvePlots, Forest
 from contracts.digests import Digest
+from contracts.validation.results import VALIDATION_FILE
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.context import PageContextDep, PageRouter
 from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
+from orchestrator.dashboard.rendering import get_request_translator
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
-from orchestrator.models.routes import ModelInPath
+from orchestrator.models.routes import ModelInPath, ModelInQuery, get_validation
 from orchestrator.models.service import build_model_card, compare_models, list_newest_models, load_models
-from orchestrator.reports.routes import stream_download
+from orchestrator.models.validation import load_validation
+from orchestrator.reports.routes import get_study_report, stream_download
+from orchestrator.reports.study import list_missing_networks
+from orchestrator.web.paths import TaskInPath
 
 router = PageRouter()
 
@@ -53,16 +59,40 @@ def compare(ctx: PageContextDep, model: Annotated[list[Digest], Query(max_length
 
 @router.get("/models/{digest}", name="get_model")
 def show_model(digest: ModelInPath, ctx: PageContextDep, task: _Number = 0) -> Response:
-    """Show a printable model card. `task` chooses among tasks that produced the same model."""
+    """Show a model's validation and card. `task` chooses among tasks that produced the same model."""
     with ctx.read_consortium() as consortium:
         card = build_model_card(consortium.unit, ctx.services[ArtifactService].store, digest, task or None)
+        is_shown = card.model.validation is not None and ctx.may("get_validation")
+        validation = load_validation(consortium.unit, card.model.task, digest) if is_shown else None
+        curves = validation.overall.curves if validation else None
         return ctx.render(
             "models/card",
             consortium=consortium,
             card=card,
+            validation=validation,
+            plots=curves and CurvePlots(curves, get_request_translator(ctx.request).number),
+            sites=validation and Forest.from_sites(validation),
+            subgroups=validation and Forest.from_subgroups(validation),
+            missing=list_missing_networks(consortium, card),
             task=consortium.task(card.model.task),
             withdrawals=list_related_withdrawals(consortium.unit, digest=digest),
         )
+
+
+@router.get("/tasks/{task}/study-report", name="get_study_report")
+def show_study_report(task: TaskInPath, ctx: PageContextDep, model: ModelInQuery = None) -> Response:
+    """Show a model's study report."""
+    return get_study_report(task, ctx.services, model)
+
+
+@router.get("/tasks/{task}/validation.json", name="get_validation")
+def download_validation(task: TaskInPath, ctx: PageContextDep, model: ModelInQuery = None) -> Response:
+    """Download a model's validation under the file name that `collegium.Run` expects."""
+    return Response(
+        get_validation(task, ctx.services, model).model_dump_json(),
+        headers={"Content-Disposition": f'attachment; filename="{VALIDATION_FILE}"'},
+        media_type="application/json",
+    )
 
 
 @router.get("/files/{digest}/{name}", name="get_artifact")

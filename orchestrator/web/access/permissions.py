@@ -100,6 +100,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     # Validation. An operator reports for its own network, and reads the results of all.
     "report_validation": ("operator",),
     "get_validation": _USERS,
+    "get_study_report": _USERS,
     # Governance actions. The signature authorises the call, so a member needs only an auditor's token.
     "get_council": _ALL,
     "list_actions": _ALL,

@@ -21,6 +21,7 @@ from contracts.protocol.governance_actions import Cancel, GovernanceActionFile, 
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
+from contracts.validation.statistics import CohortStatistics, RiskBin
 from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.outbox.queries import OutboxRepository
@@ -37,6 +38,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
+from orchestrator.models.validation import ValidationService
 from orchestrator.rounds.tables import AggregateRecord
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import FRESH_S
@@ -68,6 +70,7 @@ from tests.support.dashboard_scenario import (
 )
 from tests.support.dashboard_showcase import NEWCOMER_KEY, add_task_template, report_status, request_enrolment
 from tests.support.orchestrator_double_rig import confirm_link
+from tests.support.validation_reports import build_report, sum_metrics
 
 
 def summary_ids(response: httpx.Response) -> list[str]:
@@ -239,6 +242,27 @@ def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, s
     scenario.play_round(1)
     scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
     hub.assert_get("/tasks/1", "task-loss", summary, contains=message("summary-task-loss", change="−0.700"))
+
+
+def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(rounds=1)
+    scenario.play_round(1)
+    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    model = digest("aggregate 1")
+    coin, rare = (CohortStatistics(risks=[RiskBin(log_odds=0, events=n, non_events=50)]) for n in (50, 1))
+    for each, summaries, text in (
+        (None, ["model-validated", "model-better", "model-risks"], "rural"),
+        (coin, ["model-validated", "model-not-better", "model-risks"], "AUROC 0.500"),
+        (rare, ["model-too-few"], "collegium node validate 1"),
+        (sum_metrics(90, loss_nats=1.5, chrf=0.4), ["model-validated"], "chrF 0.400"),
+        (sum_metrics(90, c_index=0.7, oe_ratio=0), ["model-validated"], "C-index 0.700"),
+        (sum_metrics(90, mse=144), ["model-validated"], "RMSE 12.000"),
+    ):
+        hub.services[ValidationService].record(TASK, AARE, build_report(SPEC.digest, model, each=each))
+        hub.assert_get(f"/models/{model}", *summaries, contains=text)
+        assert model in hub.browser().get("/tasks/1/study-report").text
+    for path in ("/tasks", "/models"):
+        assert "12.000" in hub.browser().get(path).text
 
 
 def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:

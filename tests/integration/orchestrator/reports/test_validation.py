@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from collegium.client.errors import HubRejectedError
 from contracts.validation.results import VALIDATION_FILE, Validation
@@ -33,8 +34,18 @@ def draw(rig: Rig, seed: int = 0) -> NetworkValidation:
 
 
 @pytest.mark.both_databases
-def test_the_latest_reports_add_up_and_come_with_their_model(rig: Rig, tmp_path: Path) -> None:
+def test_the_latest_reports_add_up_and_come_with_their_model(
+    rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     client, folder = rig.make_node_client(OWN), tmp_path / "model"
+    monkeypatch.setattr("collegium.client.api.Client", lambda *_: client)
+    (token := tmp_path / "token").write_text("unused")
+
+    def run_command(name: str, out: Path) -> None:
+        options = ["--task=1", f"--out={out}", "--url=https://hub.test", f"--token-file={token}"]
+        result = CliRunner().invoke(commands.app, [name, *options])
+        assert result.exit_code == 0, result.output
+
     assert client.validation(1) is None
     for node, seed in ((OWN, 0), (OTHER, 1), (OWN, 2), (OWN, 2)):
         rig.make_node_client(node).report_validation(node, 1, draw(rig, seed))
@@ -45,12 +56,15 @@ def test_the_latest_reports_add_up_and_come_with_their_model(rig: Rig, tmp_path:
     assert len(rig.get("/v1/audit?operation=report_validation")["items"]) == 3
     assert "recalibrated" in rig.get(f"/v1/models/{expected.model_digest}")["limits"]
     assert VALIDATION_FILE in client.model_card(expected.model_digest)
-    commands.download.__wrapped__(client, 1, folder)
+    run_command("download", folder)
     assert Validation.model_validate_json((folder / VALIDATION_FILE).read_bytes()) == expected
+    run_command("report", tmp_path / "report.html")
+    for text in (expected.model_digest, names[NETWORKS[2].address], "collegium verify --task 1 "):
+        assert text in (tmp_path / "report.html").read_text()
 
     rig.play_round(2)
     assert (client.validation(1), client.validation(1, expected.model_digest)) == (None, expected)
-    commands.download.__wrapped__(client, 1, folder)
+    run_command("download", folder)
     assert {each.name for each in folder.iterdir()} == {"task.json", "adapter.safetensors"}
 
 

@@ -1,0 +1,117 @@
+"""The study report and its plots, also for reports that no honest network would send."""
+
+import random
+import re
+from xml.etree import ElementTree
+
+import pytest
+
+from collegium.study.plots import MAX_FOREST_ROWS, Axis, CurvePlots, Forest, ForestColumn
+from collegium.study.report import Study
+from contracts.validation.estimates import Estimate
+from contracts.validation.results import Validation
+from contracts.validation.statistics import CohortStatistics, MetricSums, RiskBin, ValidationStatistics
+from tests.support.orchestrator_rig import task_spec
+from tests.support.task_specs import changed, to_tabular
+from tests.support.validation_reports import COHORT, build_report
+
+SPEC = to_tabular(task_spec())
+REPORT = build_report(SPEC.digest, "0x" + "ab" * 32, bias=1.5)
+MAX_COUNT = (1 << 40) - 1
+
+
+def test_the_report_has_every_item_result_and_digest() -> None:
+    validation = Validation.combine({"north": REPORT})
+    html = Study(SPEC, validation).render()
+    items = " ".join(re.findall(r'class="item">([^<]*)', html))
+    assert set(map(int, re.findall(r"\d+", items))) == set(range(1, 28))
+    for result in (validation.overall, validation.before_recalibration):
+        for each in result.metrics.values():
+            assert f"{each.value:.3f} ({each.low:.3f} to {each.high:.3f})" in html
+    for text in (SPEC.digest, REPORT.model_digest, "6,190 records", "40 excluded", "4,230", "5,700"):
+        assert text in html
+    assert not re.search(r"<script|<link|src=|href=|url\(", html)
+
+
+def test_all_text_is_escaped() -> None:
+    attack = '"><script>{0}%s'
+    statistics = REPORT.statistics.model_copy(
+        update={"subgroups": {attack: {attack: REPORT.statistics.test}}}
+    )
+    cohort = COHORT.model_copy(update={"labels": {attack: 5}, "features": {attack: {attack: 5}}})
+    validation = Validation.combine(
+        {attack: REPORT.model_copy(update={"statistics": statistics, "cohort": cohort})}
+    )
+    column = {"type": "string", "unit": attack, "description": attack, "categories": [attack, "b"]}
+    data = {
+        "inputs": [attack],
+        "dictionary": {attack: column},
+        "subgroups": {attack: {}},
+        "options": {attack: attack},
+    }
+    spec = changed(SPEC, purpose=attack, data=SPEC.data.model_dump(mode="json") | data)
+    html = Study(spec, validation, missing_networks=[attack], warnings=[attack]).render()
+    assert "<script" not in html
+    assert "&amp;lt;" not in html
+    plot = CurvePlots(validation.overall.curves, lambda *_: attack).roc(attack, attack, attack)
+    assert ElementTree.fromstring(plot).get("aria-label") == attack
+
+
+def test_an_interval_is_drawn_to_scale_and_cut_with_an_arrow() -> None:
+    column = ForestColumn("oe_ratio", Axis((0.25, 1, 4), 2, is_log=True), 1)
+    drawn = ElementTree.fromstring(column.draw(Estimate(value=2, low=0.5, high=8)))
+    assert [(each.get("x1"), each.get("x2")) for each in drawn.iter("line")] == [
+        ("50.0%", "50.0%"),
+        ("30.0%", "90.0%"),
+    ]
+    assert [each.get("x") for each in drawn.findall("g/svg")] == ["90.0%", "70.0%"]
+
+
+def test_one_network_cannot_push_others_out_of_the_forest_plot() -> None:
+    hospitals = {f"h{number}": CohortStatistics() for number in range(MAX_FOREST_ROWS)}
+    forest = Forest.from_sites(
+        Validation.combine({"a": REPORT.model_copy(update={"hospitals": hospitals}), "b": REPORT})
+    )
+    assert (forest.omitted, forest.rows[-1].name) == (2, "rural")
+
+
+def draw_extremes(rng: random.Random) -> CohortStatistics:
+    def count() -> int:
+        return rng.choice([0, 1, 5, 6, 50, 1000, -1, -5, -50, MAX_COUNT, MAX_COUNT, -MAX_COUNT])
+
+    def size() -> float:
+        return rng.choice([0, 0, 0, 1, 2, 1e-300, 1e12, 9e99])
+
+    risks = [
+        RiskBin(
+            log_odds=rng.choice([-16, -2, 0, 0.01, 1, 16]),
+            spread=rng.choice([0, 0, 0.01, 16]),
+            events=count(),
+            non_events=count(),
+        )
+        for _ in range(rng.randrange(5))
+    ]
+    metrics = {
+        name: MetricSums(
+            **{key: size() * rng.choice([1, 1, -1]) for key in ("numerator", "denominator", "squares")},
+            numerator_variance=size(),
+            denominator_variance=size(),
+        )
+        for name in rng.sample(["accuracy", "mse", "oe_ratio", "auroc", "items"], 2)
+    }
+    return CohortStatistics(
+        patients=count(), records=count(), risks=risks, metrics=metrics, noise_variance=size()
+    )
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_extreme_reports_give_a_result_that_can_be_stored_and_shown(seed: int) -> None:
+    rng, reports = random.Random(seed), {}
+    for name in "ab"[: 1 + seed % 2]:
+        statistics = ValidationStatistics(sites=0, test=draw_extremes(rng), heldout=draw_extremes(rng))
+        labels = {f"{name}{number}": MAX_COUNT for number in range(600)}
+        cohort = COHORT.model_copy(update={"records": rng.choice([0, MAX_COUNT]), "labels": labels})
+        changes = {"statistics": statistics, "hospitals": {"h": draw_extremes(rng)}, "cohort": cohort}
+        reports[name] = REPORT.model_copy(update=changes)
+    stored = Validation.model_validate_json(Validation.combine(reports).model_dump_json())
+    assert not re.search(r"\b(nan|inf)\b", Study(SPEC, stored).render())
