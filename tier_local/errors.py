@@ -30,6 +30,9 @@ _GPU_ERRORS = {
     r"\" not implemented for '": "an operator lacks this data type on this device",
     r"device-side assert": "a kernel's assertion failed, usually for an index that is out of range",
     r"no kernel image is available": "this build of PyTorch does not support the GPU; install one that does",
+    r"(?i)error 304|OS call failed": (
+        "CUDA was denied a system call, as it is in root's sandbox; run Collegium as another user"
+    ),
     r"CUDA error|CUBLAS_STATUS_|CUDNN_STATUS_|NCCL error": "CUDA has failed; check `nvidia-smi` and `dmesg`",
 }
 """Explanations by a pattern in a library's message. They are fixed, so that they cannot quote a record."""

@@ -10,8 +10,10 @@ import torch
 from transformers import AutoModelForCausalLM
 
 from collegium.system.sandbox import Sandbox
+from deploy.demo import random_llama
 from tests.support import simulated_cuda
 from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
+from tier_local.errors import explain_gpu_error
 
 pytestmark = pytest.mark.simulated_gpu
 MIB = 1 << 20
@@ -63,6 +65,30 @@ def test_what_cuda_accepts_gives_the_cpus_result() -> None:
         assert layer(ones()).dtype == torch.bfloat16
 
 
+def test_a_product_of_bfloat16_can_be_accumulated_in_float32() -> None:
+    half, total = ones(dtype=torch.bfloat16), 1001 * ones()
+    torch.addmm(total, half, half, out_dtype=torch.float32, alpha=2, out=total)
+    assert (total + torch.mm(half, half, out_dtype=torch.float32)).unique().tolist() == [1013]
+
+
+def test_trl_trains_and_resumes_in_bfloat16(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    from datasets import Dataset
+    from trl import SFTConfig, SFTTrainer
+
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
+    random_llama.write(tmp_path / "llama")
+    model = AutoModelForCausalLM.from_pretrained(tmp_path / "llama", device_map={"": 0}, dtype=torch.bfloat16)
+    notes = Dataset.from_list([{"text": "a short note"}])
+    config = SFTConfig(
+        tmp_path / "out", bf16=True, max_steps=1, learning_rate=0.01, dataloader_pin_memory=False
+    )
+    trainer = SFTTrainer(model, config, train_dataset=notes, eval_dataset=notes)
+    before = trainer.train().training_loss
+    trainer.args.max_steps = 2
+    assert trainer.train(resume_from_checkpoint=True).global_step == 2
+    assert trainer.evaluate()["eval_loss"] < before
+
+
 def test_memory_is_counted_and_limited() -> None:
     before = torch.cuda.memory_allocated()
     torch.cuda.reset_peak_memory_stats()
@@ -91,6 +117,7 @@ def test_the_driver_starts_only_in_a_sandbox_with_gpus(tmp_path: Path, gpus: boo
     command = sandbox.command([sys.executable, "-I", "-c", "import torch; torch.ones(1).cuda()"])
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=300, check=False)
     assert (done.returncode == 0, "error 304" in done.stderr) == (gpus, not gpus), done.stderr
+    assert ("root" in explain_gpu_error(done.stderr)) == (not gpus)
 
 
 def test_leaving_out_the_arithmetic_changes_neither_memory_nor_synchronisations(tmp_path: Path) -> None:

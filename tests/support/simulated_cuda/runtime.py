@@ -12,6 +12,7 @@ import threading
 import uuid
 from collections.abc import Callable
 from ctypes import c_char_p, c_double, c_int64
+from functools import partial
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -107,6 +108,7 @@ def _patch_torch(torch: Any) -> None:
     _patch_devices(torch)
     _patch_memory(torch)
     _patch_attention(torch)
+    _add_mixed_products(torch)
     torch.version.cuda = "13.0"
 
 
@@ -146,6 +148,8 @@ def _patch_devices(torch: Any) -> None:
         get_rng_state=lambda device=None: torch.get_rng_state(),
         set_rng_state=_returning(None),
     )
+    # Transformers' checkpoints call them by these names.
+    vars(cuda.random).update(get_rng_state=cuda.get_rng_state, set_rng_state=cuda.set_rng_state)
 
 
 def _patch_memory(torch: Any) -> None:
@@ -197,6 +201,20 @@ def _patch_attention(torch: Any) -> None:
         )[0]
 
     torch.nn.functional.scaled_dot_product_attention = attend
+
+
+def _add_mixed_products(torch: Any) -> None:
+    """Register the matrix products with an `out_dtype`, which only CUDA has. TRL's loss uses them."""
+
+    def multiply(product, *arguments, out=None, **options):
+        *tensors, out_dtype = arguments
+        with torch.autocast("cuda", enabled=False):
+            result = product(*(each.to(out_dtype) for each in tensors), **options)
+        return result if out is None else out.resize_(result.shape).copy_(result)
+
+    for name in ("mm", "addmm", "bmm", "baddbmm"):
+        for overload in ("dtype", "dtype_out"):
+            torch.library.impl(f"aten::{name}.{overload}", "cuda", partial(multiply, getattr(torch, name)))
 
 
 def _show_device_files(devices: Any) -> None:
