@@ -23,6 +23,13 @@ class Finding(Enum):
     NOT_A_NUMBER = auto()
     OUT_OF_RANGE = auto()
     UNLISTED = auto()
+    # Of images.
+    OTHER_MODALITY = auto()
+    OTHER_UNIT = auto()
+    OTHER_WINDOW = auto()
+    NO_WINDOW = auto()
+    EIGHT_BITS = auto()
+    BLANK = auto()
 
 
 UNREADABLE = (Finding.DECIMAL_COMMA, Finding.NOT_A_NUMBER)

@@ -21,6 +21,7 @@ from tier_local.data.cells import EVENT_CODES
 from tier_local.data.dictionary import UNREADABLE, CellReader, Finding
 from tier_local.data.dictionary_draft import find_missing_codes
 from tier_local.data.identifier_columns import split_words
+from tier_local.data.image_scale import IMAGE_KINDS, ImageReader, explain_finding, parse_scale
 from tier_local.data.layout import Layout
 from tier_local.data.mapping import ColumnMapping
 from tier_local.data.records import InvalidRecordError
@@ -88,6 +89,10 @@ class DictionaryCheck:
             for name in names
             if (column := _describe_column(data, name, rules.get(name)))
         }
+        # A draft has no options while it draws its sample.
+        if data.kind in IMAGE_KINDS and (options := getattr(data, "options", None)):
+            name = data.columns[0]
+            self._readers[name] = ImageReader(name, parse_scale(options), rules.get(name))
         self._tallies = {name: defaultdict[str, _Tally](_Tally) for name in self._readers}
         errors = [
             f"{name!r} is no column of the task, and a role takes only a name"
@@ -130,7 +135,9 @@ class DictionaryCheck:
 
     def _check_mapping(self, reader: CellReader) -> Iterator[str]:
         name, column, own = reader.name, reader.column, reader.own
-        if own.is_numeric and column.type == "string":
+        if isinstance(reader, ImageReader):
+            yield from reader.check_mapping()
+        elif own.is_numeric and column.type == "string":
             yield f"{name!r} holds no numbers, so translate it with values"
         if own.absent and name in self._outcomes:
             yield f"the outcome {name!r} cannot be absent"
@@ -143,7 +150,9 @@ class DictionaryCheck:
 
     def _judge(self, reader: CellReader, tally: _Tally) -> Iterator[_Problem]:
         is_outcome = reader.name in self._outcomes
-        if reader.column.type != "string":
+        if isinstance(reader, ImageReader):
+            yield from _judge_images(reader, tally)
+        elif reader.column.type != "string":
             yield from _judge_invalid_numbers(reader.column, tally)
             yield from _judge_distribution(reader, tally.valid)
         elif tally.unlisted and reader.name == self._event:
@@ -229,6 +238,14 @@ def _judge_distribution(reader: CellReader, counts: Counter[Any]) -> Iterator[_P
         refuses = (is_rescaled and is_distant) or shift >= 2 * math.log(_UNIT_RATIO)
     text = f"many values are far from the typical {low:g} to {high:g}{_format_unit(reader.column)}"
     yield _Problem(f"{text}. For another unit, give a factor in the mapping{_CONFIRM}", refuses)
+
+
+def _judge_images(reader: ImageReader, tally: _Tally) -> Iterator[_Problem]:
+    for finding, count in tally.findings.items():
+        # Many scans begin and end with empty slices.
+        refuses = 2 * count > tally.total or (finding is not Finding.BLANK and tally.is_frequent(finding))
+        if refuses or finding is Finding.BLANK:
+            yield _Problem(explain_finding(finding, reader.scale), refuses, finding)
 
 
 def _judge_categories(reader: CellReader, tally: _Tally) -> Iterator[_Problem]:

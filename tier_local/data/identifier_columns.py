@@ -18,7 +18,7 @@ from tier_local.errors import InvalidInputError
 
 # These match the result of `split_words`.
 _NUMBER = "(id|identifier|no|nr|num|number|nummer|key|uuid|ref|reference)"
-_PERSON = "(patient|patienten|pat|pt|person|subject|participant)"
+_PERSON = "(dicom_patient|patient|patienten|pat|pt|person|subject|participant)"
 _OWN_NUMBER = re.compile(
     rf"({_PERSON}_?)?((mrn|nhs|ssn|ahv|bsn|kvnr|passport|social_?security)(_?{_NUMBER})?"
     rf"|(medical_?record|national|chi|versicherten)_?{_NUMBER})|{_PERSON}_?{_NUMBER}|unique_?pid"
@@ -124,7 +124,8 @@ def require_known_patients(layouts: Mapping[RowFile, Layout], *, one_row_per_per
 def _tally_personal_keys(layouts: Mapping[RowFile, Layout], by_row: bool) -> dict[str, Tally[str]]:
     """Count, for each column with a person's own number or full name, the supposed patients of each value."""
     tallies: dict[str, Tally[str]] = {}
-    for index, (file, layout) in enumerate(layouts.items()):
+    for index, (source, layout) in enumerate(layouts.items()):
+        file = layout.open(source)
         (patient,) = layout.columns.get("patient", (None,))
         # In a dialogue, the column "patient" is the prompt.
         prompts = layout.columns.get("prompt", ())

@@ -33,6 +33,10 @@ class Layout:
     columns: Columns
     unused: tuple[str, ...] = ()
 
+    def open(self, file: RowFile) -> RowFile:
+        """Return the file with any columns that the layout adds to it."""
+        return file
+
     def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
         """Return one row for each of the file's records. `convert` applies if the task names columns."""
         return file.rows()
@@ -42,7 +46,7 @@ class Layout:
         return {
             row.number: cell
             for column in reversed(self.columns.get("patient", ()))
-            for row in file.rows()
+            for row in self.open(file).rows()
             if isinstance(row.fields, Mapping) and has_value(cell := get_nested(row.fields, column))
         }
 

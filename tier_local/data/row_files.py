@@ -1,7 +1,8 @@
 """Streaming readers for JSON, CSV, Parquet, Arrow, Excel, FHIR exports, image folders and SQL queries.
 
-Except for `.sql`, the format is detected from the content. Nothing is decompressed to disk, and only a few
-rows are in memory at a time. An unreadable row is yielded as an error that does not quote it.
+Except for `.sql`, the format is detected from the content. Only a few rows are in memory at a time, and only
+an image archive's table is decompressed to disk. An unreadable row is yielded as an error that does not quote
+it.
 """
 
 import bz2
@@ -12,16 +13,17 @@ import io
 import json
 import lzma
 import re
+import tempfile
 import zipfile
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from glob import glob
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
 
 from tier_local.data.fhir import decode_attachments
+from tier_local.data.image_files import METADATA_FILES, ImageFile, has_images, list_files
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 
@@ -51,8 +53,7 @@ _OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
 _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
 _MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
 """CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
-_METADATA_FILES = ("metadata.csv", "metadata.jsonl", "metadata.parquet")
-_IMAGE_SUFFIXES = (".png", ".jpg", ".jpeg", ".tif", ".tiff", ".bmp", ".webp")
+_SPLIT_FOLDER = re.compile("train(ing)?|test(ing)?|val(id(ation)?)?|dev", re.IGNORECASE)
 _CHUNK_BYTES = 1 << 20
 _MAX_CHARACTERS = 1 << 24
 """Maximum length of a row with all its columns. `records.MAX_RECORD_BYTES` limits the part used."""
@@ -112,14 +113,14 @@ class RowFile:
     def detect(cls, path: Path) -> "RowFile":
         """Detect a file's format, compression, encoding and separator from its content.
 
-        A folder is a table of Parquet parts, as Spark writes it, or holds images.
+        A folder is a table of Parquet parts, as Spark writes it, or holds images, as a zip archive may.
 
         Raises:
             InvalidInputError: The file is unreadable, empty or in an unsupported format.
         """
         with _translate_errors(path):
             if path.is_dir():
-                return cls(path, "images" if any(map(_is_image, path.rglob("*"))) else "Parquet")
+                return cls(path, "images" if has_images(path) else "Parquet")
             if path.suffix == ".sql":
                 return cls(path, "SQL")
             with path.open("rb") as file:
@@ -129,6 +130,8 @@ class RowFile:
             )
             if compression == "zip" and _is_xlsx(path):
                 return cls(path, "Excel")
+            if _is_image_archive(path) if compression == "zip" else _as_image_file(path).is_image():
+                return cls(path, "images", compression)
             with _open_decompressed(path, compression) as file:
                 start = file.read(8)
             if start.startswith(_OLD_WORKBOOK):
@@ -171,7 +174,10 @@ class RowFile:
             InvalidInputError: The file is too corrupt to find the remaining rows.
         """
         with _translate_errors(self.path):
-            if read := {"Excel": _excel_rows, "images": _image_rows, "SQL": _query_rows}.get(self.format):
+            if self.format == "images":
+                yield from _image_rows(self.path, self.compression)
+                return
+            if read := {"Excel": _excel_rows, "SQL": _query_rows}.get(self.format):
                 yield from read(self.path)
                 return
             if self.format in _TABLE_MAGIC.values():
@@ -240,33 +246,58 @@ def _query_rows(path: Path) -> Iterator[Row]:
     return (Row(number, _decode_bytes(fields)) for number, fields in enumerate(run_query(path), 1))
 
 
-def _is_image(path: Path) -> bool:
-    return path.suffix.lower() in _IMAGE_SUFFIXES
+def _as_image_file(path: Path) -> ImageFile:
+    return ImageFile(Path("/"), str(path.absolute()))
 
 
-def _image_rows(folder: Path) -> Iterator[Row]:
-    """Read Hugging Face's ImageFolder layout: `LABEL/FILE`, or `metadata.*` with a `file_name` column."""
-    if metadata := next((folder / name for name in _METADATA_FILES if (folder / name).is_file()), None):
-        rows = RowFile.detect(metadata).rows()
-    else:
-        files = sorted(
-            Path(each) for each in glob("**", root_dir=folder, recursive=True) if (folder / each).is_file()
-        )
-        if any(len(each.parts) > 2 for each in files):
-            # The innermost folder is often named after the patient.
-            raise InvalidInputError(f"{folder} has folders below those of its labels; add a metadata.csv")
-        rows = (
-            Row(n, {"file_name": str(each), "label": each.parent.name}) for n, each in enumerate(files, 1)
-        )
-    for row in rows:
+def _is_image_archive(path: Path) -> bool:
+    with zipfile.ZipFile(path) as archive:
+        # A workbook can hold a thumbnail.
+        return _IN_WORKBOOKS.isdisjoint(archive.namelist()) and has_images(archive)
+
+
+def _image_rows(path: Path, compression: Compression | None) -> Iterator[Row]:
+    """Read one image, or Hugging Face's ImageFolder: `LABEL/FILE`, or `metadata.*` with a `file_name`."""
+    if path.is_file() and compression != "zip":
+        yield Row(1, {"image": _as_image_file(path)})
+        return
+    # An archive closes with the last cell that refers to it.
+    root = path if path.is_dir() else zipfile.ZipFile(path)
+    files, top = list_files(root), PurePosixPath()
+    is_wrapped = any(len(each.parts) > 2 or each.name in METADATA_FILES for each in files)
+    if compression and is_wrapped and len({each.parts[0] for each in files}) == 1:
+        # The archive holds the folder itself.
+        top /= files[0].parts[0]
+    if metadata := next((top / name for name in METADATA_FILES if top / name in files), None):
+        for row in _metadata_rows(path, ImageFile(root, str(metadata))):
+            if isinstance(row.fields, InvalidRecordError):
+                yield row
+            else:
+                fields = dict(row.fields)
+                image = ImageFile(root, str(top / str(fields.pop("file_name", ""))))
+                yield Row(row.number, fields | {"image": image})
+        return
+    for number, file in enumerate(files, 1):
+        image, (label, *inner) = ImageFile(root, str(file)), file.parent.parts[len(top.parts) :] or [""]
+        # An inner folder is often named after the patient, whom only a DICOM file names itself.
+        if inner and image.is_image() and (_SPLIT_FOLDER.fullmatch(label) or not image.is_dicom()):
+            raise InvalidInputError(f"{path} has folders below those of its labels; add a metadata.csv")
+        yield Row(number, {"label": label, "image": image})
+
+
+def _metadata_rows(path: Path, metadata: ImageFile) -> list[Row]:
+    if path.is_dir():
+        return list(RowFile.detect(path / metadata.name).rows())
+    with tempfile.TemporaryDirectory() as folder:
         try:
-            fields = dict(row.require_fields())
-            file = folder / str(fields.pop("file_name", ""))
-            if not (file.is_file() and file.resolve().is_relative_to(folder.resolve())):
-                raise InvalidRecordError("file_name", "no such file in the folder")
-            yield Row(row.number, fields | {"image": file.read_bytes()})
-        except InvalidRecordError as error:
-            yield Row(row.number, error)
+            (copy := Path(folder, PurePosixPath(metadata.name).name)).write_bytes(metadata.read())
+        except InvalidRecordError:
+            raise InvalidInputError(
+                f"{path} is encrypted or damaged, or its table too large; unpack it"
+            ) from None
+        if (table := RowFile.detect(copy)).compression:
+            raise InvalidInputError(f"{path} has a compressed {copy.name}; unpack it")
+        return list(table.rows())
 
 
 def _is_xlsx(path: Path) -> bool:

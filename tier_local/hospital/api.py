@@ -299,7 +299,8 @@ async def upload_dataset(
 ) -> Job:
     """Check a data file against an approved task, and optionally register it as the task's data set.
 
-    The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow. The upload is deleted when the job ends.
+    The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet, Arrow, or a zipped folder of images.
+    The upload is deleted when the job ends.
     """
     if one_row_per_person:
         # It admits tasks whose ε holds only per record.

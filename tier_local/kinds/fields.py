@@ -3,7 +3,6 @@
 Only the task's columns are kept, so a site stores nothing that the task does not use.
 """
 
-import base64
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
@@ -12,6 +11,9 @@ from typing import Any, Self
 from contracts.sanitize import join_names
 from contracts.task.data import ModuleData
 from tier_local.data.cells import has_value, parse_category, parse_patient
+from tier_local.data.image_files import ImageFile
+from tier_local.data.image_scale import IMAGE_KINDS
+from tier_local.data.image_table import DICOM_PATIENT, ImageTable, encode_file
 from tier_local.data.layout import Converter, Header, Layout, describe_columns, get_nested
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import BinaryText, Row, RowFile
@@ -48,6 +50,8 @@ class FieldLayout(Layout):
             raise InvalidInputError(
                 f"--column {min(unknown)}: expected patient, site, time or a column of the task"
             )
+        if file.format == "images" and data.kind in IMAGE_KINDS:
+            named = dict.fromkeys(data.inputs, "image") | named
         header, found, lacking = Header(file), {}, {}
         absent = tuple(role for role, name in named.items() if not name)
         needed = (*data.columns, *data.subgroup_columns) if with_target else data.inputs
@@ -55,7 +59,7 @@ class FieldLayout(Layout):
         if not with_target:
             named = {role: name for role, name in named.items() if role not in data.outcomes}
         for role, name in {**{column: column for column in wanted}, **named}.items():
-            if name and (column := header.find([name])):
+            if name and (column := name if name == DICOM_PATIENT else header.find([name])):
                 found[role] = column
             elif name:
                 lacking[role] = name
@@ -66,6 +70,13 @@ class FieldLayout(Layout):
             )
         if identifiers := header.list_patient_columns():
             found.setdefault("patient", identifiers[0])
+        images = _open_images(file, data, found)
+        if (
+            "patient" not in found
+            and images
+            and any(images.complete(row).get(DICOM_PATIENT) for row in header.rows)
+        ):
+            found["patient"] = DICOM_PATIENT
         read = {found[column] for column in wanted}
         if exposed := read.intersection([*identifiers, found.get("patient")]):
             raise InvalidInputError(f"{min(exposed)!r} identifies patients, so no task may read it")
@@ -89,13 +100,17 @@ class FieldLayout(Layout):
         """Whether each row is one reading of a series."""
         return "time" in self.columns.keys() - {*self.data.columns, *self.data.subgroup_columns}
 
+    def open(self, file: RowFile) -> RowFile:
+        """Return the file with the images that it names, and with their patients."""
+        return _open_images(file, self.data, {role: name for role, (name,) in self.columns.items()}) or file
+
     def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
         """Return the records, as JSON values under the task's column names and `patient`.
 
         Raises:
             InvalidInputError: A series lacks its patient or interval.
         """
-        rows = (self.select(row, convert) for row in file.rows())
+        rows = (self.select(row, convert) for row in self.open(file).rows())
         if not self.has_readings:
             return rows
         step_minutes = self.data.options.get("step_minutes")
@@ -125,6 +140,13 @@ class FieldLayout(Layout):
         return Row(row.number, fields)
 
 
+def _open_images(file: RowFile, data: ModuleData, found: Mapping[str, str]) -> ImageTable | None:
+    column = "image" if file.format == "images" else None
+    if data.kind in IMAGE_KINDS and data.inputs:
+        column = found.get(data.inputs[0])
+    return ImageTable(file.path, file.format, source=file, column=column) if column else None
+
+
 def convert_to_json(value: Any) -> Any:
     """Convert a cell to JSON data: a file to base64, a date to text, and anything empty to None."""
     match value:
@@ -132,8 +154,8 @@ def convert_to_json(value: Any) -> Any:
             raise value
         case BinaryText() if "\0" in value:
             return convert_to_json(value.encode(errors="surrogateescape"))
-        case bytes():
-            return base64.b64encode(value).decode()
+        case bytes() | ImageFile() | str() if has_value(value):
+            return encode_file(value)
         case list():
             return list(map(convert_to_json, value))
         case dict():

@@ -3,32 +3,29 @@
 Shapes: B images, C channels, H height, W width.
 """
 
-import base64
-import io
 import json
 import math
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import numpy as np
 import torch
 import transformers
 from numpy.typing import NDArray
-from PIL import Image, ImageOps
+from PIL import Image
 from pydantic import Field
 from torch import Tensor, nn
 
 from collegium.system.files import atomic_write
-from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData
-from tier_local.data.cells import parse_cell
 from tier_local.data.disclosure import MIN_PATIENTS, find_shared_maximum
+from tier_local.data.image_scale import apply_scale, parse_scale
+from tier_local.data.pixels import Pixels, PixelScale, Window
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
@@ -44,14 +41,25 @@ from tier_local.training.adapters import AttachedAdapter
 _AUTO_CLASS = "AutoModelForImageClassification"
 _CALL = """processor = transformers.ViTImageProcessorPil.from_pretrained(".")
 outputs = model(**processor(image, return_tensors="pt")).logits  # with `image` opened by Pillow"""
-_FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")
+IMAGE_COLUMNS = ("image", "pixels", "img", "dicom", "image_path")
+_INPUT_COLUMNS = (*IMAGE_COLUMNS, "file_name", "file_path", "path", "file")
+_READ_DICOM = """```python
+import numpy as np
+import pydicom
+from PIL import Image
+
+file = pydicom.dcmread(path)
+values = pydicom.pixels.apply_modality_lut(file.pixel_array, file)
+center, width = {window}
+image = Image.fromarray((255 * ((values - center) / width + 0.5).clip(0, 1)).round().astype(np.uint8))
+```"""
 _MIN_SIZE, _MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 8, 64, 224, 512
 _SIZE_STEP = 8
 _BRIGHTNESS_BINS = Bins([0.2, 0.4, 0.6, 0.8])
 
 
-class ImageOptions(SpecModel):
-    """The side of the square to which images are resized, in pixels, and 1 for grey or 3 for colour."""
+class ImageOptions(PixelScale):
+    """Also the side of the square to which images are resized, and 1 for grey or 3 for colour."""
 
     image_size: Annotated[int, Field(ge=_MIN_SIZE, le=_MAX_SIZE)]
     channels: Literal[1, 3]
@@ -75,10 +83,11 @@ class ImageClassification(Classifier[ImageOptions]):
 
     options_type = ImageOptions
     base_model = "optional"
-    defaults = DraftDefaults(inputs=("image", "pixels", "img"), learning_rate=1e-3, batch_size=16, epochs=3.0)
+    defaults = DraftDefaults(inputs=_INPUT_COLUMNS, learning_rate=1e-3, batch_size=16, epochs=3.0)
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         super().__init__(data, model_folder)
+        self._scale = parse_scale(data.options)
         if model_folder is not None:
             self.defaults = replace(self.defaults, learning_rate=1e-4, epochs=1.0)
             try:
@@ -100,9 +109,9 @@ class ImageClassification(Classifier[ImageOptions]):
         sizes, channels = [], []
         for row in rows[:100]:
             with suppress(InvalidRecordError):
-                image = _decode_image(data.inputs[0], row[data.inputs[0]])
-                sizes.append(max(image.size))
-                channels.append(1 if image.mode == "L" else 3)
+                values = Pixels.decode(data.inputs[0], row[data.inputs[0]]).values
+                sizes.append(max(values.shape[:2]))
+                channels.append(1 if values.ndim == 2 else 3)
         if sizes.count(size := int(find_shared_maximum(sizes))) < MIN_PATIENTS:
             # The exact size may be that of one patient's image.
             size -= size % _SIZE_STEP
@@ -112,9 +121,9 @@ class ImageClassification(Classifier[ImageOptions]):
         }
 
     def prepare(self, fields: Fields) -> Fields:
-        """Store the resized pixels as a PNG, without the original's metadata."""
-        Image.fromarray(self._read_pixels(fields)).save(file := io.BytesIO(), "PNG")
-        return {**fields, self.data.inputs[0]: base64.b64encode(file.getvalue()).decode()}
+        """Store the windowed and resized pixels as a PNG, without the original's metadata."""
+        # It names the task's window, so that a task with another one does not train on it.
+        return {**fields, self.data.inputs[0]: Pixels(self._read_pixels(fields), self._scale).encode()}
 
     def parse(self, fields: Fields) -> tuple[NDArray[np.float64], int]:
         """Return the pixels from 0 to 1, `(C, H, W)`, and the label's index."""
@@ -175,12 +184,28 @@ class ImageClassification(Classifier[ImageOptions]):
         atomic_write(folder / IMAGE_PROCESSOR_FILE, json.dumps(processor, indent=2).encode())
         return save_encoder(model, _AUTO_CLASS, _CALL, options, folder)
 
+    def describe_preprocessing(self) -> str:
+        """Return the modality, and the code that applies the window."""
+        scale = self._scale
+        text = f"The model is for images of the modality {scale.modality}. " if scale.modality else ""
+        if isinstance(scale.window, Window):
+            text += f"Before resizing, apply the window of {scale.window} {scale.unit or ''}".strip()
+            window = f"{scale.window.center}, {scale.window.width}"
+        elif scale.window:
+            text += "Before resizing an image with more than 8 bits, apply its own first window"
+            window = "np.ravel(file.WindowCenter)[0], np.ravel(file.WindowWidth)[0]"
+        else:
+            return f"{text}Images must have 8 bits per channel."
+        code = _READ_DICOM.format(window=window)
+        return f"{text}. `collegium predict` does that itself. For a `MONOCHROME2` DICOM file:\n\n{code}"
+
     def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
         """Compare a pretrained model's processor with the trainer's preprocessing, and load the model."""
         if self.model_folder is None:
             return super().load_export(options, folder)
         pixels = np.random.RandomState(0).randint(256, size=(20, 30, self.options.channels), dtype=np.uint8)
-        expected_CHW, _ = self.parse({self.data.inputs[0]: pixels.tolist(), self.data.target: self.labels[0]})
+        stored = Pixels(pixels.squeeze(), self._scale).encode()
+        expected_CHW, _ = self.parse({self.data.inputs[0]: stored, self.data.target: self.labels[0]})
         processor = transformers.ViTImageProcessorPil.from_pretrained(folder, local_files_only=True)
         (found_CHW,) = processor(Image.fromarray(pixels.squeeze()), return_tensors="pt").pixel_values
         if not found_CHW.allclose(self._normalize(torch.from_numpy(expected_CHW).float()), atol=1e-4):
@@ -193,38 +218,6 @@ class ImageClassification(Classifier[ImageOptions]):
 
     def _read_pixels(self, fields: Fields) -> NDArray[np.uint8]:
         (column,), size = self.data.inputs, self.options.image_size
-        image = _decode_image(column, fields[column]).convert("L" if self.options.channels == 1 else "RGB")
+        image = Image.fromarray(apply_scale(column, Pixels.decode(column, fields[column]), self._scale))
+        image = image.convert("L" if self.options.channels == 1 else "RGB")
         return np.asarray(image.resize((size, size), Image.Resampling.BILINEAR))
-
-
-def _decode_image(column: str, value: Any) -> Image.Image:
-    """Decode an image file in base64, a square of grey bytes in hex, or rows of pixels from 0 to 255."""
-    if isinstance(value, dict):
-        # The layout of Hugging Face's Parquet files.
-        value = value.get("bytes")
-    try:
-        if isinstance(value, str) and re.fullmatch("[0-9a-fA-F]+", value):
-            grey = np.frombuffer(bytes.fromhex(value), np.uint8)
-            return Image.fromarray(grey.reshape(2 * [math.isqrt(grey.size)]))
-        if isinstance(value, str) and not value.startswith("["):
-            return _open_image(base64.b64decode(value.rpartition("base64,")[2]))
-        pixels = np.array(parse_cell(value), dtype=np.float64).squeeze()
-        if pixels.ndim > 1 and np.array_equal(pixels, pixels.clip(0, 255).round()):
-            return Image.fromarray(pixels.astype(np.uint8))
-    except (OSError, SyntaxError, TypeError, ValueError, Image.DecompressionBombError):
-        pass  # Reported below, because their messages could quote the record.
-    raise InvalidRecordError(
-        column, f"not one image in {', '.join(_FORMATS)}, or rows of pixels from 0 to 255"
-    )
-
-
-def _open_image(data: bytes) -> Image.Image:
-    file = Image.open(io.BytesIO(data), formats=_FORMATS)
-    if file.format == "TIFF" and getattr(file, "n_frames", 1) > 1:
-        raise ValueError("a stack of slices")
-    image = ImageOps.exif_transpose(file)
-    if not image.mode.startswith(("I", "F")):
-        return image
-    # Pillow would clip a 16-bit radiograph to white.
-    pixels = np.asarray(image, dtype=np.float64)
-    return Image.fromarray((255 * (pixels - pixels.min()) / (np.ptp(pixels) or 1)).round().astype(np.uint8))

@@ -238,6 +238,10 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             f"with `safetensors.torch.load_model`. `{SPEC_FILE}` has the kind's options."
         )
 
+    def describe_preprocessing(self) -> str:
+        """Return what the model card says about preparing the inputs, before the instructions of `save`."""
+        return ""
+
     def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
         """Load the files of `save` as its instructions say, and return a module that `forward` takes.
 
@@ -352,6 +356,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             bias.data = bias.data + offsets
             trained = trained + offsets if probes else self._observe(adapter.module, probes)
         library, usage = self.save(adapter.module, options, folder)
+        usage = f"{self.describe_preprocessing()}\n\n{usage}".lstrip()
         with reloading(folder):
             exported = self._observe(self.load_export(options, folder), probes)
         require_same_outputs(folder, exported, trained, untrained)

@@ -10,6 +10,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -30,6 +31,7 @@ from tier_local.data.identifier_columns import (
     find_identifying_columns,
     require_known_patients,
 )
+from tier_local.data.image_scale import IMAGE_KINDS, propose_scale
 from tier_local.data.layout import SITE_COLUMNS, Header
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
@@ -42,6 +44,8 @@ from tier_local.kinds.features import round_shares
 from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
 
 _SAMPLE_RECORDS = 2000
+_SAMPLE_BYTES = 1 << 28
+"""Limits a sample of large records, such as radiographs, to fewer."""
 _MAX_READINGS = 1000
 """Of one patient's series."""
 _NEGATIVE_LABELS = {
@@ -122,6 +126,13 @@ class Sample:
         if inputs is None:
             self._leave_out_unfit(request, header)
         data = parse_data(self.section)
+        for name in data.inputs if data.kind in IMAGE_KINDS else ():
+            if name in request.dictionary:
+                raise InvalidInputError(
+                    f"{name!r} holds images; give their window, unit and modality with --option"
+                )
+            images = [row[name] for row in self.rows]
+            self.section["options"] = propose_scale(images, data.options, partial(self._doubts.add, name))
         self._doubts.report([*data.columns, *data.subgroup_columns], request.warn)
         self.rows = [{name: row[name] for name in data.columns} for row in self.rows]
         if request.has_own_trainer:
@@ -190,6 +201,7 @@ class Sample:
             self.section | {"dictionary": {name: known[name] for name in columns if name in known}}
         )
         generator, kept = random.Random(0), dict[Hashable, tuple[float, dict[str, Any], str | None]]()
+        limit = _SAMPLE_RECORDS
         records, constant, check = Counter[Hashable](), set(data.inputs), DictionaryCheck(data, {})
         rows = ((file, row) for file, layout in layouts.items() for row in check.read(file, layout))
         for file, row in rows:
@@ -208,8 +220,10 @@ class Sample:
                 constant = {name for name in constant if fields[name] == earlier[name]}
             if (key := generator.random()) < lowest:
                 kept[patient] = key, fields, file.sites[row.number] if isinstance(file, PooledTable) else None
-            if len(kept) > 2 * _SAMPLE_RECORDS:
-                kept = dict(sorted(kept.items(), key=lambda item: item[1][0])[:_SAMPLE_RECORDS])
+            size_bytes = sum(len(each) for each in fields.values() if isinstance(each, str))
+            limit = min(limit, max(3 * MIN_PATIENTS, _SAMPLE_BYTES // (size_bytes + 1)))
+            if len(kept) > 2 * limit:
+                kept = dict(sorted(kept.items(), key=lambda item: item[1][0])[:limit])
         if data.event and (contradictions := check.review()[0]):
             raise InvalidInputError(contradictions[0])
         require_enough_patients(len(records), self.rejected)

@@ -32,7 +32,7 @@ from tier_local.data.records import InvalidRecordError, Record
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind, ExportOptions
-from tier_local.kinds.images import ImageClassification, ImageOptions
+from tier_local.kinds.images import IMAGE_COLUMNS, ImageClassification, ImageOptions
 from tier_local.kinds.module import Classifier, Fields
 from tier_local.models.model_files import WEIGHTS_FILE
 from tier_local.plugins.runtime.flock import provide_flock_sdk
@@ -159,7 +159,7 @@ class ScriptImages(_ScriptClassifier, ImageClassification):
 
 def guess_reading_kind(file: RowFile) -> str:
     """Return the built-in kind that reads a file's records for a script without a base model."""
-    return _IMAGES if Header(file).find(ImageClassification.defaults.inputs or ()) else _TABLE
+    return _IMAGES if Header(file).find(IMAGE_COLUMNS) else _TABLE
 
 
 def select_readable(kind: AnyKind, records: Sequence[Record]) -> list[Record]:

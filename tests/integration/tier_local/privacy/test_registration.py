@@ -1,5 +1,6 @@
 """Records reach only the tasks, and lose only the protection, that the hospital chose for them."""
 
+import base64
 import copy
 import json
 import shutil
@@ -11,6 +12,7 @@ import pytest
 from collegium.machine.api.store import Scope
 from collegium.system.checks import all_pass
 from tests.integration.collegium.machine import test_backup
+from tests.support.dicom_files import make_dicom, write_folder
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.local_policies import PRIVACY_LIMITS
@@ -276,3 +278,25 @@ def test_the_default_total_covers_three_drafted_tasks(site: Site, private: Draft
     limits, task = site.hospital.read_policy().privacy, private.spec.privacy
     totals = [compose_tasks([(task, Usage.from_limits(task))] * count, limits.delta) for count in (3, 4)]
     assert totals[0] <= limits.max_total_epsilon < totals[1], totals
+
+
+def test_zipped_dicom_is_registered_by_patient_and_without_metadata(site: Site, tmp_path: Path) -> None:
+    rows = [
+        {"image": base64.b64encode(make_dicom(n)).decode(), "label": ("plain", "metal")[n % 2], "mrn": n // 2}
+        for n in range(24)
+    ]
+    task = DraftedTask(tmp_path / "task", "image-classification", rows, ["--private"])
+    site.approve(task.spec, "scans")
+    client = open_client(API, site.hospital.file)
+
+    def upload(modality: str) -> str:
+        folder = write_folder(tmp_path / modality, lambda n: make_dicom(n, Modality=modality), count=80)
+        archive = Path(shutil.make_archive(folder, "zip", folder)).read_bytes()
+        job = client.post(f"/v1/tasks/{task.spec.digest}/dataset?register=true", content=archive)
+        return client.get(job.headers["Location"], params={"wait_s": 120}).json()["state"]
+
+    assert upload("CT") == "succeeded"
+    before = hash_record_files(site.home / "records/scans")
+    assert (upload("MR"), hash_record_files(site.home / "records/scans")) == ("failed", before)
+    assert not any(b"secret1" in each.read_bytes().lower() for each in site.home.rglob("*") if each.is_file())
+    assert site.hospital.withdraw([], [], [], ["SECRET1"], dry_run=False).records == 2

@@ -183,7 +183,7 @@ def test_all_image_sources_give_the_same_pixels(tmp_path: Path) -> None:
         np.linspace(0, 255, 144).astype(np.uint8).reshape(12, 12),
     )
     (folder := tmp_path / "images" / "normal").mkdir(parents=True)
-    Image.fromarray(grey.astype(np.uint16) * 16).save(folder / "twelve-bits.png")
+    Image.fromarray(grey).save(folder / "grey.png")
     Image.fromarray(grey).convert("RGB").save(png := io.BytesIO(), "PNG")
     row = {"image": {"bytes": png.getvalue()}, "label": "normal"}
     pyarrow.parquet.write_table(pyarrow.Table.from_pylist([row]), tmp_path / "table")
@@ -197,9 +197,7 @@ def test_all_image_sources_give_the_same_pixels(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="metadata"):
         check(task, tmp_path, "pixels=image")
     (tmp_path / "outside.png").write_bytes(png.getvalue())
-    (folder / "metadata.csv").write_text(
-        "file_name,label,mrn\ntwelve-bits.png,normal,7\n../../outside.png,normal,8"
-    )
+    (folder / "metadata.csv").write_text("file_name,label,mrn\ngrey.png,normal,7\n../../outside.png,normal,8")
     assert check(task, folder, "pixels=image").patients == ["7"]
 
 
