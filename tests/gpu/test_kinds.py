@@ -166,6 +166,8 @@ def check_resuming_and_voting(
         for learner in (on_gpu, Learner(kind, spec, 1, torch.device("cpu")))
     )
     np.testing.assert_allclose(gpu_losses, cpu_losses, rtol=0.02, atol=0.01, equal_nan=False)
+    (scores,) = on_gpu.score(whole.tensors, examples[:1], ignore, generate=True)
+    assert scores["loss_nats"] == pytest.approx(min(8, cpu_losses[0]), rel=0.02, abs=0.01)
 
 
 def test_every_kind_has_a_case() -> None:

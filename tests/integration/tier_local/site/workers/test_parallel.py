@@ -39,6 +39,17 @@ def test_two_ranks_match_one(group: WorkerGroup, context: ChatTask, strategy: St
     Comparison(group, context, strategy, **CASES[case]).check()
 
 
+@both_strategies
+def test_two_ranks_validate_like_one(group: WorkerGroup, context: ChatTask, strategy: Strategy) -> None:
+    both = Comparison(group, context, strategy)
+    ours, theirs = (
+        each.score(both.parent, both.examples[:3], ignore, True) for each in (both.alone, both.workers)
+    )
+    assert all("chrf" in each for each in ours)
+    assert theirs == [pytest.approx(each, rel=1e-3) for each in ours]
+    assert both.workers.score(both.parent, [], ignore, False) == []
+
+
 def test_full_fine_tuning_matches(group: WorkerGroup, context: ChatTask) -> None:
     Comparison(group, context, "ddp", {"method": "full"}).check()
 
