@@ -86,6 +86,7 @@ nav:
           - how-to/feasibility.md
           - how-to/validation.md
           - how-to/simulate.md
+          - how-to/risks.md
           - how-to/survival.md
           - how-to/study-report.md
           - how-to/continue.md

@@ -17,8 +17,9 @@ from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device
+from tier_local.evaluation.calibration import fit_calibration
 from tier_local.evaluation.evaluator import Evaluator
-from tier_local.evaluation.results import ALONE, PERSONALIZED, SHARED, Evaluation
+from tier_local.evaluation.results import ALONE, BASE, PERSONALIZED, SHARED, Evaluation
 from tier_local.files import mmap_chunks
 from tier_local.run import Owner, Run
 from tier_local.site.gpu_queue import GpuLease
@@ -69,7 +70,8 @@ def personalize(
 ) -> Evaluation:
     """Train a hospital's own models, and compare `alone`, `shared` and `personalized` on its test patients.
 
-    All three use the hospital's label offsets. Nothing is sent, and no budget is spent.
+    All three use the hospital's label offsets. With two labels, they are also recalibrated to its held-out
+    records. Nothing is sent, and no budget is spent.
 
     Args:
         site: The hospital's settings.
@@ -108,16 +110,6 @@ def personalize(
             micro_batch_tokens=site.micro_batch_tokens,
         )
         limit_to_free_memory()
-        offsets = compute_offsets(kind, records.training.examples)
-        evaluator = Evaluator(
-            spec,
-            kind,
-            records.test.records,
-            label_offsets=offsets,
-            model=trainer.model,
-            intervals=intervals,
-            on_progress=report,
-        )
         own = SiteExamples(records.training.examples, records.heldout.examples)
         shared, stage = task.shared.adapter, f"training on {describe_device(device)}"
         max_steps = permit.read_policy().work.max_steps_per_round
@@ -126,11 +118,27 @@ def personalize(
             shared, alone, own, task.rounds, partial(report, f"{PERSONALIZED}: {stage}")
         )
         adapters = {ALONE: alone, SHARED: shared, PERSONALIZED: tuned}
+        offsets = compute_offsets(kind, records.training.examples)
+        owner = Owner(name=site.site, label_offsets=None if offsets is None else offsets.tolist())
+        start, fitted = owner.calibration, {}
+        if start and len(spec.data.labels or ()) == 2:
+            for name, tensors in adapters.items():
+                step = partial(report, f"{name}: recalibrating")
+                if found := fit_calibration(kind, trainer.model, tensors, records.heldout, start, step):
+                    fitted[name] = found
+        evaluator = Evaluator(
+            spec,
+            kind,
+            records.test.records,
+            calibrations=start and dict.fromkeys([BASE, *adapters], start) | fitted,
+            model=trainer.model,
+            intervals=intervals,
+            on_progress=report,
+        )
         comparison = evaluator.evaluate(adapters, ALONE, num_generated=_NUM_GENERATED)
         del trainer, evaluator
         return_freed_memory()
     with _replace_folder(folder) as new:
-        owner = Owner(name=site.site, label_offsets=None if offsets is None else offsets.tolist())
         run = Run.create(
             new,
             spec,
@@ -144,6 +152,7 @@ def personalize(
                 name,
                 task.shared.data if name == SHARED else mmap_chunks(spec.manifest.iter_chunks(tensors), new),
             )
+            run.set_recalibration(name, fitted.get(name))
         details = {
             "too_long": records.test.too_long,
             "notes": tuple(_list_caveats(spec, initial, records)),

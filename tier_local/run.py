@@ -4,16 +4,19 @@
     adapter.safetensors        the federated model
     run.json                   the columns, the rounds and the relaxed rules
     validation.json            the federated model's metrics at all hospitals, and its recalibration
+    recalibration.json         a hospital's own recalibrations, by the model's digest
     adapters/NAME.safetensors  the baselines
     hospitals/NETWORK/NAME/    each hospital's own run, if it personalized the model
 
-A download from a hub has only the first two files. The folder does not name a model cache: a cache holds
+Only the first two files are required. The folder does not name a model cache: a cache holds
 plugins, so whoever wrote the folder could then choose the code that runs.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 from statistics import fmean
@@ -21,8 +24,8 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from urllib.parse import quote
 
 import numpy as np
-from numpy.typing import NDArray
-from pydantic import BaseModel, ConfigDict, FiniteFloat, ValidationError
+from pydantic import BaseModel, ConfigDict, FiniteFloat, RootModel, ValidationError
+from pydantic_core import to_json
 
 from collegium.cli.output import print_status, progress_bars
 from collegium.system.files import atomic_write
@@ -31,15 +34,17 @@ from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
 from contracts.validation.results import VALIDATION_FILE, Validation
+from contracts.validation.risks import MIN_EVENTS
 from tier_local.data.cells import parse_text
 from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.data.layout import Header
 from tier_local.data.mapping import SiteMapping, TomlSource
-from tier_local.data.records import InvalidRecordError, Message, sample_evenly
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, InvalidRecordError, Message, sample_evenly
 from tier_local.data.row_files import RowFile
 from tier_local.data.tables import DataSource, open_tables
 from tier_local.devices import select_device
 from tier_local.errors import InvalidInputError
+from tier_local.evaluation.calibration import Calibration, fit_calibration
 from tier_local.evaluation.evaluator import Evaluator, Metric
 from tier_local.evaluation.results import (
     BASE,
@@ -58,14 +63,13 @@ from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
 from tier_local.tasks.check import load_records
-from tier_local.training.label_offsets import with_offsets
 from tier_local.training.saved_adapter import SavedAdapter
 from tier_local.training.task_model import TaskModel
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-RUN_FILE, HOSPITALS_FOLDER = "run.json", "hospitals"
+RUN_FILE, RECALIBRATION_FILE, HOSPITALS_FOLDER = "run.json", "recalibration.json", "hospitals"
 _MAX_LEGEND_ENTRIES = 10
 _ModelT = TypeVar("_ModelT", bound=BaseModel)
 
@@ -112,6 +116,11 @@ class Owner(BaseModel):
     name: str
     label_offsets: list[FiniteFloat] | None
 
+    @property
+    def calibration(self) -> Calibration | None:
+        """The offsets, if there are any."""
+        return None if self.label_offsets is None else Calibration(offsets=tuple(self.label_offsets))
+
 
 class _RunFile(BaseModel):
     model_config = ConfigDict(extra="forbid", ser_json_inf_nan="strings")
@@ -127,6 +136,7 @@ class Run:
     """A trained model with any baselines. `collegium.simulate` returns one, and `Run.load` opens one.
 
     A hospital's own run has the models `alone`, `shared` and `personalized`, which all use its label offsets.
+    `evaluate`, `predict` and `export` apply the recalibration from `recalibrate`, or else from `validation`.
 
     Its methods raise `InvalidInputError` if a file is unreadable or does not fit the task.
 
@@ -267,6 +277,49 @@ class Run:
             raise InvalidInputError(f"the run has no adapter {name!r}, only: {', '.join(self.adapters)}")
         return load_adapter_tensors(self.spec, self.adapters[name], name)
 
+    def recalibrate(
+        self, data: DataSource, *, columns: Mapping[str, str] | None = None, adapter: str | None = None
+    ) -> Calibration | None:
+        """Fit the risks of a model with two labels to a hospital's own patients, and store the result.
+
+        It replaces any earlier one. A correction that chance could explain is left out.
+
+        Args:
+            data: Records with outcomes, of patients who neither trained the model nor will test it.
+            columns: The column for each role, where it differs from the training data's.
+            adapter: One of `adapters`. Default: `default_adapter`.
+
+        Returns:
+            The `scale` and the `offsets` of the logits; None if the records show no need for a correction.
+        """
+        if len(labels := self.spec.data.labels or ()) != 2:
+            raise InvalidInputError("only a model with two labels can be recalibrated")
+        if not os.access(self.folder, os.W_OK):
+            raise InvalidInputError(f"{self.folder} is read-only; recalibrate a copy of it")
+        name, kind, files = adapter or self.default_adapter, self._kind, open_tables(data)
+        for path in (each.path for each in files):
+            if path.name == TEST_FILE and path.with_name(HELDOUT_FILE).exists():
+                raise InvalidInputError(f"{path} is a data set's test part; recalibrate on {HELDOUT_FILE}")
+        tensors, named = self.load_adapter(name), {**self._contents.columns, **(columns or {})}
+        own = kind.encode(load_records(kind, files, named, lambda text: print_status(f"warning: {text}")))
+        if (counts := np.bincount([each.stratum for each in own.examples], minlength=2)).min() < MIN_EVENTS:
+            raise InvalidInputError(
+                f"only {counts.min()} record(s) have the label {labels[counts.argmin()]!r}; recalibration "
+                f"needs at least {MIN_EVENTS}, and about 100 to be precise"
+            )
+        with progress_bars() as update:
+            start = self._find_common_calibration(name)
+            fitted = fit_calibration(kind, self._model, tensors, own, start, partial(update, "recalibrating"))
+        self.set_recalibration(name, fitted)
+        return fitted
+
+    def set_recalibration(self, adapter: str, calibration: Calibration | None) -> None:
+        """Store a hospital's own recalibration of one of `adapters`. None removes it."""
+        if (stored := self._read_recalibrations()) or calibration:
+            changed = {**stored, file_digest(self._adapter_file(adapter)): calibration}
+            kept = {digest: each for digest, each in changed.items() if each}
+            atomic_write(self.folder / RECALIBRATION_FILE, to_json(kept, indent=2))
+
     def evaluate(
         self,
         data: DataSource,
@@ -280,6 +333,7 @@ class Run:
         num_generated: int = 32,
         num_samples: int = 0,
         intervals: bool = True,
+        recalibration: bool = True,
     ) -> Evaluation:
         """Compare the base model and all trained ones, with 95% intervals that resample patients.
 
@@ -296,6 +350,7 @@ class Run:
             num_generated: The number of records for which a chat model generates a completion.
             num_samples: The number of records to show with each language model's completion.
             intervals: False skips the resampling, which takes most of a small model's time.
+            recalibration: False leaves out any recalibration. The models of `compare` never have one.
         """
         if (limit is not None and limit < 1) or min(num_generated, num_samples) < 0:
             raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
@@ -321,6 +376,8 @@ class Run:
             raise InvalidInputError("a medical set is one file in its published format, and takes no columns")
         else:
             kind, records = load_exam(self._kind, medical_set, Path(data))
+        names = () if medical_set else (BASE, *files)
+        calibrations = {name: each for name in names if (each := self._find_calibration(name, recalibration))}
         with progress_bars() as on_progress:
             test = sample_evenly(records, limit)
             evaluator = Evaluator(
@@ -328,7 +385,7 @@ class Run:
                 kind,
                 test,
                 metrics=metrics,
-                label_offsets=None if medical_set else self._label_offsets,
+                calibrations=calibrations,
                 intervals=intervals,
                 on_progress=on_progress,
             )
@@ -353,6 +410,7 @@ class Run:
         columns: Mapping[str, str] | None = None,
         mapping: TomlSource | None = None,
         adapter: str | None = None,
+        recalibration: bool = True,
     ) -> list[dict[str, Any]]:
         """Apply a model to new records, which need no target.
 
@@ -361,6 +419,7 @@ class Run:
             columns: The column for each role, where it differs from the training data's.
             mapping: A mapping file, or its tables, for data with other names, units or spellings.
             adapter: The model: `base`, or one of `adapters`. Default: `default_adapter`.
+            recalibration: False leaves out any recalibration.
 
         Returns:
             One dict for each record, in order: `prediction`, a classifier's `probability_LABEL` for each
@@ -394,13 +453,12 @@ class Run:
             raise InvalidInputError(f"no record is usable; {results[0]['error']}")
         if unusable := len(results) - len(examples):
             print_status(f"warning: {unusable} record(s) have no prediction; see the column `error`")
-        if (
-            self.spec.data.labels
-            and self.spec.data.stratum_weights == "equal"
-            and self._label_offsets is None
-        ):
+        if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
+            examples = calibration.apply(examples)
+            if text := calibration.describe():
+                print_status(sanitize_text(text))
+        elif self.spec.data.labels and self.spec.data.stratum_weights == "equal":
             print_status("warning: the probabilities assume equally frequent labels, so they are not risks")
-        examples = with_offsets(examples, self._label_offsets)
         with progress_bars() as update:
             found = iter(self._kind.predict(self._model, tensors, examples, partial(update, "predicting")))
         return [each if "error" in each else each | next(found) for each in results]
@@ -420,6 +478,7 @@ class Run:
         merged: bool = False,
         base: str | None = None,
         rounds: int | None = None,
+        recalibration: bool = True,
     ) -> Path:
         """Write a model and its card for PEFT, Transformers or ONNX, and return the folder.
 
@@ -430,6 +489,7 @@ class Run:
             base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
                 or a folder. Default: the task's base model, if it is from Hugging Face.
             rounds: The number of rounds that the card states. Default: the run's, if known.
+            recalibration: False leaves out any recalibration.
         """
         if any(Path(out).glob("*")):
             raise InvalidInputError(f"{out} is not empty: choose a new folder for the export")
@@ -438,9 +498,14 @@ class Run:
             raise InvalidInputError("this export is a complete model, which needs no base; omit --base")
         name, revision = (None, None) if is_whole else self._name_base_model(base)
         hospital = None if self._contents.owner is None else self._contents.owner.name
-        options = ExportOptions(
-            name, revision, rounds or len(self.rounds) or None, self._label_offsets, hospital
-        )
+        options = ExportOptions(name, revision, rounds or len(self.rounds) or None, hospital=hospital)
+        if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
+            options = replace(
+                options,
+                label_offsets=np.array(calibration.offsets),
+                logit_scale=calibration.scale,
+                recalibration=calibration.describe(),
+            )
         tensors, kind = self.load_adapter(adapter), self._kind
         make_output_folder(Path(out))
         if hospital is not None:
@@ -507,10 +572,30 @@ class Run:
     def _model(self) -> TaskModel[Any]:
         return self._kind.load_model(self.spec, select_device("auto"), None)
 
-    @property
-    def _label_offsets(self) -> NDArray[np.float64] | None:
-        owner = self._contents.owner
-        return None if owner is None or owner.label_offsets is None else np.array(owner.label_offsets)
+    def _find_calibration(self, adapter: str, with_recalibration: bool) -> Calibration | None:
+        if not with_recalibration or adapter not in self.adapters:
+            return self._contents.owner and self._contents.owner.calibration
+        if (own := self._read_recalibrations()) and (digest := file_digest(self.adapters[adapter])) in own:
+            return own[digest]
+        if own and not own.keys() & set(map(file_digest, self.adapters.values())):
+            print_status(
+                f"warning: {self.folder / RECALIBRATION_FILE} is of another model, and does not apply"
+            )
+        return self._find_common_calibration(adapter)
+
+    def _find_common_calibration(self, adapter: str) -> Calibration | None:
+        """Return what applies without `recalibrate`: a hospital's offsets, or the consortium's result."""
+        if self._contents.owner is not None:
+            return self._contents.owner.calibration
+        is_risk_model = adapter == FEDERATED and len(self.spec.data.labels or ()) == 2
+        if is_risk_model and (validation := self.validation) and validation.recalibration:
+            return Calibration().recalibrate(validation.recalibration, "the hospitals' held-out records")
+        return None
+
+    def _read_recalibrations(self) -> dict[str, Calibration]:
+        if not (file := self.folder / RECALIBRATION_FILE).exists():
+            return {}
+        return _read_json(RootModel[dict[str, Calibration]], file, "the recalibration").root
 
     def _is_validated_by(self, validation: Validation) -> bool:
         file = self.folder / ADAPTER_FILE

@@ -149,9 +149,7 @@ class RiskTable:
         The slope is missing if all risks are equal, or separate the outcomes perfectly.
         """
         risks_CQ = self._risks_CQ
-        metrics = {
-            "auroc": self._compute_auroc(),
-            "auprc": self._compute_auprc(),
+        metrics = self.compute_discrimination() | {
             "brier": Estimate.from_proportion(*self._average((1 - risks_CQ) ** 2, risks_CQ**2)),
         }
         if (expected := self._sum(risks_CQ, risks_CQ)) > 0:
@@ -174,6 +172,10 @@ class RiskTable:
         """Return the cross-entropy in nats."""
         losses = np.logaddexp(0, -self.log_odds_CQ), np.logaddexp(0, self.log_odds_CQ)
         return Estimate.from_normal(*self._average(*losses))
+
+    def compute_discrimination(self) -> dict[str, Estimate]:
+        """Return only `auroc` and `auprc`."""
+        return {"auroc": self._compute_auroc(), "auprc": self._compute_auprc()}
 
     def compute_baselines(self) -> dict[str, float]:
         """Return the metrics of giving every patient the prevalence as their risk."""
@@ -261,11 +263,16 @@ class RiskTable:
 
     @cached_property
     def _trend(self) -> tuple[_Array, _Array] | None:
+        # Newton's method would take all its steps to find that a threshold separates the outcomes.
+        if self.log_odds_CQ[self.events_C != 0].min() >= self.log_odds_CQ[self.non_events_C != 0].max():
+            return None
         return self._regress(fits_slope=True)
 
     @cached_property
     def _shares(self) -> tuple[_Array, _Array]:
         """Each point's share of its bin's events and of its non-events, both `(C, Q)`."""
+        if self.log_odds_CQ.shape[1] == 1:
+            return np.ones_like(self.log_odds_CQ), np.ones_like(self.log_odds_CQ)
         intercept, slope = (0.0, 0.0) if self._trend is None else self._trend[0]
         events_CQ, others_CQ = (_sigmoid(sign * (intercept + slope * self.log_odds_CQ)) for sign in (1, -1))
         return events_CQ / events_CQ.sum(axis=1)[:, None], others_CQ / others_CQ.sum(axis=1)[:, None]

@@ -1,15 +1,12 @@
-"""The methods of `collegium.Run` as commands (`evaluate`, `predict`, `chat`, `export`), and `merge`."""
+"""The methods of `collegium.Run` as commands (such as `evaluate` and `export`), and `merge`."""
 
-import csv
-import io
 import json
 import os
-import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from pydantic_core import to_json
@@ -51,6 +48,9 @@ RunArgument = Annotated[
         help="The folder of a simulation, or one with task.json and adapter.safetensors from a hub."
     ),
 ]
+RecalibrationOption = Annotated[
+    bool, typer.Option(help="Apply the hospital's own recalibration, or else the consortium's.")
+]
 ThreadsOption = Annotated[
     int | None, typer.Option(min=1, help="Number of CPU threads. Default: one per core.")
 ]
@@ -85,6 +85,7 @@ def evaluate(
         int,
         typer.Option(min=0, help="Print this many records with each model's completion. Public data only."),
     ] = 0,
+    recalibration: RecalibrationOption = True,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
 ) -> CommandResult:
@@ -105,6 +106,7 @@ def evaluate(
         limit=limit,
         num_generated=num_generated,
         num_samples=num_samples,
+        recalibration=recalibration,
     )
     evaluation.plot(plot)
     print_status(f"wrote the plot {plot}" if plot else f"{run} is read-only; for a plot, pass --plot FILE")
@@ -122,24 +124,53 @@ def predict(
     ] = None,
     column: ColumnOption = None,
     mapping: MappingOption = None,
+    recalibration: RecalibrationOption = True,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
 ) -> CommandResult:
     """Apply a trained model to new records, and write one CSV row for each."""
+    from tier_local.data.cells import format_csv
     from tier_local.data.layout import parse_assignments
 
     if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
         raise InvalidInputError(f"--out {out}: name a new file in a writable folder")
     columns = parse_assignments(column, "--column")
     rows = _load_run(run, model_cache, threads).predict(
-        data, columns=columns, mapping=mapping, adapter=adapter
+        data, columns=columns, mapping=mapping, adapter=adapter, recalibration=recalibration
     )
     if out is None:
         result = json.loads(to_json({"predictions": rows}, inf_nan_mode="null"))
-        return CommandResult(result, sanitize_text(_format_csv(rows).removesuffix("\n")))
+        return CommandResult(result, sanitize_text(format_csv(rows).removesuffix("\n")))
     with atomic_writer(out, is_private=True) as file:
-        file.write(_format_csv(rows).encode())
+        file.write(format_csv(rows).encode())
     return CommandResult({"file": str(out), "records": len(rows)}, f"wrote {len(rows)} row(s) to {out}")
+
+
+def recalibrate(
+    run: RunArgument,
+    data: Annotated[
+        Path, typer.Argument(help="Records with outcomes, of patients who neither train nor test the model.")
+    ],
+    adapter: Annotated[str | None, typer.Option(help=f"The model. {_DEFAULT_MODEL}")] = None,
+    column: ColumnOption = None,
+    mapping: MappingOption = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    threads: ThreadsOption = None,
+) -> CommandResult:
+    """Fit a model's risks to your own patients, for `predict`, `evaluate` and `export`. Nothing is sent."""
+    from tier_local.data.layout import parse_assignments
+
+    columns = parse_assignments(column, "--column")
+    fitted = _load_run(run, model_cache, threads).recalibrate(
+        data, columns=columns, mapping=mapping, adapter=adapter
+    )
+    if fitted is None:
+        return CommandResult(
+            {"calibration": None}, "the risks fit these records within chance; no correction"
+        )
+    return CommandResult(
+        {"calibration": fitted.model_dump(mode="json")}, f"{fitted.describe()}; stored in {run}"
+    )
 
 
 @chat_app.command()
@@ -183,10 +214,13 @@ def export(
     rounds: Annotated[
         int | None, typer.Option(min=1, help="Rounds to state in the model card. Default: the run's.")
     ] = None,
+    recalibration: RecalibrationOption = True,
     model_cache: CacheOption = DEFAULT_CACHE,
 ) -> CommandResult:
     """Export a trained model with its card: for PEFT or Transformers if pretrained, otherwise to ONNX."""
-    _load_run(run, model_cache, None).export(out, adapter=adapter, merged=merged, base=base, rounds=rounds)
+    _load_run(run, model_cache, None).export(
+        out, adapter=adapter, merged=merged, base=base, rounds=rounds, recalibration=recalibration
+    )
     return CommandResult({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage")
 
 
@@ -221,21 +255,6 @@ def _load_run(folder: Path, model_cache: Path, threads: int | None) -> "Run":
 
         torch.set_num_threads(threads)
     return run
-
-
-def _format_csv(rows: list[dict[str, Any]]) -> str:
-    names = sorted(dict.fromkeys(name for row in rows for name in row), key=lambda name: name == "error")
-    table = csv.DictWriter(text := io.StringIO(), names, lineterminator="\n")
-    table.writeheader()
-    table.writerows({name: _format_cell(value) for name, value in row.items()} for row in rows)
-    return text.getvalue()
-
-
-def _format_cell(value: object) -> str:
-    if not isinstance(value, str):
-        return json.dumps(value)
-    # Other parties trained the model and chose the labels, and a spreadsheet would run a formula.
-    return f"'{value}" if re.match(r"(?![+-][\d.]*\Z)\s*[=+@-]", value) else value
 
 
 def _read_prompts() -> Iterator[str]:

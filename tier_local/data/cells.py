@@ -1,5 +1,7 @@
 """Parsers for the values in a record, which a CSV file stores as text and other formats with their types."""
 
+import csv
+import io
 import json
 import math
 import re
@@ -13,6 +15,8 @@ from typing import Any
 from tier_local.data.records import InvalidRecordError, is_plain_patient_id, normalize_patient_id
 
 _MISSING = ("", "na", "n/a", "?", ".")
+# "Na" is sodium.
+MISSING_CATEGORIES = (*_MISSING, "NA", "N/A")
 _NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
 EVENT_CODES = {"1": 1.0, "true": 1.0, "yes": 1.0, "0": 0.0, "false": 0.0, "no": 0.0, "": math.nan}
 _RARE_SPELLING = 0.1
@@ -60,8 +64,7 @@ def parse_category(field: str, value: Any) -> str:
     if isinstance(value, list):
         raise InvalidRecordError(field, "a list, but one value is needed")
     text = parse_text(field, value)
-    # "Na" is sodium.
-    if text in _MISSING or text in ("NA", "N/A"):
+    if text in MISSING_CATEGORIES:
         return ""
     # pandas writes 1.0 in an integer column that has a gap.
     return text.removesuffix(".0") if re.fullmatch(r"-?[0-9]+\.0", text) else text
@@ -92,6 +95,22 @@ def parse_list(field: str, value: Any) -> list[Any]:
     if not isinstance(items := parse_cell(value), list):
         raise InvalidRecordError(field, "not a list; in a table, the cell must contain JSON")
     return items
+
+
+def format_csv(rows: Sequence[dict[str, Any]]) -> str:
+    """Return rows of JSON values as CSV that is safe to open in a spreadsheet. `error` comes last."""
+    names = sorted(dict.fromkeys(name for row in rows for name in row), key=lambda name: name == "error")
+    table = csv.DictWriter(text := io.StringIO(), names, lineterminator="\n")
+    table.writeheader()
+    table.writerows({name: _format_cell(value) for name, value in row.items()} for row in rows)
+    return text.getvalue()
+
+
+def _format_cell(value: object) -> str:
+    if not isinstance(value, str):
+        return json.dumps(value)
+    # Other parties trained the model and chose the labels, and a spreadsheet would run a formula.
+    return f"'{value}" if re.match(r"(?![+-][\d.]*\Z)\s*[=+@-]", value) else value
 
 
 def has_value(value: object) -> bool:

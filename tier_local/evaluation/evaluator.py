@@ -17,6 +17,7 @@ from contracts.task import TaskSpec
 from tier_local.data.records import Record, sample_evenly
 from tier_local.devices import select_device
 from tier_local.errors import InvalidInputError
+from tier_local.evaluation.calibration import Calibration
 from tier_local.evaluation.intervals import PatientBootstrap
 from tier_local.evaluation.results import BASE, LOSS, Evaluation, MetricResult, Sample, StratumCount
 from tier_local.kinds.base import AnyKind, Inference
@@ -50,7 +51,7 @@ class Evaluator:
         kind: The task's kind, or that of an exam for the same base model.
         records: The test set.
         metrics: Metrics to compute besides the kind's, by name.
-        label_offsets: A site's offsets, which are added to every model's logits.
+        calibrations: The calibration of each model that has one, by name.
         model: The task's model, if it is loaded already.
         intervals: False skips the resampling, and gives only the values.
         on_progress: Called with `(stage, done, total)`.
@@ -66,7 +67,7 @@ class Evaluator:
         records: Sequence[Record],
         *,
         metrics: Mapping[str, Metric] | None = None,
-        label_offsets: NDArray[np.float64] | None = None,
+        calibrations: Mapping[str, Calibration] | None = None,
         model: TaskModel[Any] | None = None,
         intervals: bool = True,
         on_progress: Callable[[str, int, int], None] = lambda *_: None,
@@ -74,17 +75,24 @@ class Evaluator:
         self._spec, self._kind, self._metrics = spec, kind, metrics or {}
         self._on_progress, self._intervals = on_progress, intervals
         self._base_by_num_generated: dict[int, _Scores] = {}
-        test = kind.encode(records)
-        self._test = replace(test, examples=with_offsets(test.examples, label_offsets))
+        self._test, self._calibrations = kind.encode(records), calibrations or {}
         self._strata_N = np.array([example.stratum for example in self._test.examples])
         # A model for equally frequent strata is judged on such a mix.
-        is_stratified = kind.data.stratum_weights == "equal" and label_offsets is None
+        is_stratified = kind.data.stratum_weights == "equal" and not calibrations
         self._cells_N = self._strata_N if is_stratified else np.zeros_like(self._strata_N)
         min_records = kind.data.min_stratum_records if is_stratified else 1
         self._counted = np.flatnonzero(np.bincount(self._cells_N)[self._cells_N] >= min_records)
         if not len(self._counted):
             raise InvalidInputError(f"no stratum has at least min_stratum_records ({min_records}) records")
         self._model = model
+        self._prevalence = float(self._strata_N.mean()) if len(kind.data.labels or ()) == 2 else None
+        # Untrained, a model without a base model tosses a coin, which is too easy to beat.
+        self._is_base_prevalence = (
+            0 < (self._prevalence or 0) < 1
+            and kind.model_folder is None
+            and not is_stratified
+            and kind.count_labels(self._test.examples) is not None
+        )
 
     def evaluate(
         self,
@@ -119,6 +127,8 @@ class Evaluator:
             too_long=self._test.too_long,
             labels=labels,
             majority_baseline=np.bincount(self._strata_N).max() / records if labels else None,
+            prevalence=self._prevalence,
+            calibrations={name: text for name in scores if (text := self._describe_calibration(name))},
             reference=reference,
             models={name: dict(self._summarize(each, scores[reference])) for name, each in scores.items()},
             strata={
@@ -149,9 +159,21 @@ class Evaluator:
         self._model = self._model or self._kind.load_model(spec, device, None)
         return self._model, adapter.tensors if isinstance(adapter, SavedAdapter) else adapter
 
+    def _calibrate(self, name: str) -> list[Any]:
+        examples = self._test.examples
+        if name == BASE and self._is_base_prevalence:
+            return with_offsets(examples, np.log(np.bincount(self._strata_N)), scale=0)
+        return self._calibrations[name].apply(examples) if name in self._calibrations else examples
+
+    def _describe_calibration(self, name: str) -> str | None:
+        if name == BASE and self._is_base_prevalence:
+            return "the prevalence as everyone's risk"
+        return self._calibrations[name].describe() if name in self._calibrations else None
+
     def _score(self, name: str, adapter: Tensors | SavedAdapter | None, num_generated: int) -> _Scores:
         progress = partial(self._on_progress, f"{name}: evaluating")
-        inference = self._kind.infer(*self._load(adapter), self._test, num_generated, progress)
+        test = replace(self._test, examples=self._calibrate(name))
+        inference = self._kind.infer(*self._load(adapter), test, num_generated, progress)
         metrics = {}
         if len(inference.indices):
             metrics = self._resample(name, inference.indices, partial(self._compute_metrics, inference))

@@ -51,9 +51,12 @@ class Interval(_Result):
     @classmethod
     def _parse_undefined(cls, value: object) -> object:
         """JSON has null for a metric that is undefined, such as the AUROC of one label."""
-        return math.nan if value is None else value
+        # Always the same object, so that equal results compare equal.
+        return math.nan if value is None or (isinstance(value, float) and math.isnan(value)) else value
 
     def __format__(self, spec: str) -> str:
+        if math.isnan(self.value):
+            return "-"
         if self.low is None or self.high is None:
             return format(self.value, spec)
         return f"{self.value:{spec}} [{self.low:{spec}}, {self.high:{spec}}]"
@@ -98,6 +101,8 @@ class Evaluation(_Result):
         rejected: Why other rows of the data were left out, and how many.
         labels: The labels of a classification task.
         majority_baseline: In a classification task, the accuracy of always giving the most frequent label.
+        prevalence: With two labels, the share of the records that have the second.
+        calibrations: How a model's risks were changed, if they were recalibrated or replaced.
         reference: The model from which differences are measured.
         models: By model and then by metric: `value`, `low`, `high`, and `difference` with the same three.
         strata: In a classification task, each model's correct predictions by label.
@@ -114,6 +119,8 @@ class Evaluation(_Result):
     rejected: tuple[str, ...] = ()
     labels: tuple[str, ...]
     majority_baseline: float | None
+    prevalence: float | None = None
+    calibrations: dict[str, str] = {}
     reference: str
     models: dict[str, dict[str, MetricResult]]
     strata: dict[str, tuple[StratumCount, ...]]
@@ -162,9 +169,9 @@ class Evaluation(_Result):
             axes.plot(result.value, row, "o", color=color)
             if result.low is not None and result.high is not None:
                 axes.hlines(row, result.low, result.high, color=color)
-        if metric == "accuracy" and self.majority_baseline is not None:
-            axes.axvline(self.majority_baseline, color="black", linestyle="--", linewidth=1)
-            axes.set_xlabel("dashed: majority baseline", fontsize="small")
+        if guide := self._find_guide(metric):
+            axes.axvline(guide[1], color="black", linestyle="--", linewidth=1)
+            axes.set_xlabel(f"dashed: {guide[0]}", fontsize="small")
         style_axes(axes, title or metric)
         axes.set_yticks(range(len(self.models)), list(self.models), parse_math=False)
         axes.set_ylim(len(self.models) - 0.5, -0.5)
@@ -192,6 +199,16 @@ class Evaluation(_Result):
             f"<table><thead>{rows[0]}</thead><tbody>{''.join(rows[1:])}</tbody></table><p>{notes}</p>{plot}"
         )
 
+    def _find_guide(self, metric: str) -> tuple[str, float] | None:
+        """Return the name and the value of what a metric is read against."""
+        if metric == "accuracy" and self.majority_baseline is not None:
+            return "majority baseline", self.majority_baseline
+        if metric == "brier" and self.prevalence is not None:
+            return f"baseline of the prevalence ({self.prevalence:.1%})", self.prevalence * (
+                1 - self.prevalence
+            )
+        return ("ideal", 1.0) if metric in ("oe_ratio", "calibration_slope") else None
+
     def _list_rows(self) -> Iterator[tuple[str, str, str, str]]:
         yield "metric", "model", "value", f"minus {self.reference}"
         for metric in self.metrics:
@@ -214,10 +231,12 @@ class Evaluation(_Result):
             yield f"{self.too_long:,} more record(s) are too long"
         yield from self.rejected
         yield from self.notes
-        if len(self.labels) == 2 and {"auroc", "auprc", "f1"}.intersection(self.metrics):
+        if len(self.labels) == 2 and {"auroc", "auprc", "oe_ratio", "f1"}.intersection(self.metrics):
             yield f"the positive label is {self.labels[1]!r}"
-        if self.majority_baseline is not None and "accuracy" in self.metrics:
-            yield f"majority baseline: accuracy {self.majority_baseline:.3f}"
+        yield from (f"{name}: {text}" for name, text in self.calibrations.items())
+        for metric in self.metrics:
+            if guide := self._find_guide(metric):
+                yield f"{guide[0]}: {metric} {guide[1]:.3f}"
         yield from (f"relaxed: {rule}" for rule in self.relaxed_rules)
 
     def _list_samples(self) -> Iterator[str]:

@@ -29,6 +29,7 @@ from collegium.machine.errors import translate_errors
 from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
 from tier_local.cli.common import MappingOption
+from tier_local.cli.run import recalibrate
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
@@ -518,6 +519,9 @@ def personalize(
     hospital.personalize(spec, shared, _parse_digest(digest), rounds, print_status)
     audit_command(hospital.file, f"personalize the model of task {spec.digest}")
     return _describe_comparison(hospital, spec.digest)
+
+
+app.result_command("recalibrate")(recalibrate)
 
 
 @app.result_command("comparison")

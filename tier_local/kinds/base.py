@@ -153,8 +153,10 @@ class ExportOptions:
             complete model, into which the adapter is merged.
         revision: The commit of `base` on the Hub.
         rounds: Number of training rounds, for the model card.
-        label_offsets: A site's offset for each label's logit, if the model is for that site's own patients.
+        label_offsets: An offset for each label's logit, if the model is a site's own or recalibrated.
         hospital: That site's name.
+        logit_scale: The factor on the logits before the offsets are added.
+        recalibration: Describes a recalibration, for the model card.
     """
 
     base: str | None = None
@@ -162,6 +164,13 @@ class ExportOptions:
     rounds: int | None = None
     label_offsets: NDArray[np.float64] | None = None
     hospital: str | None = None
+    logit_scale: float = 1.0
+    recalibration: str | None = None
+
+    @property
+    def unscaled_offsets(self) -> NDArray[np.float64] | None:
+        """The offsets under which the same label is the most likely one without `logit_scale`."""
+        return None if self.label_offsets is None else self.label_offsets / self.logit_scale
 
 
 @dataclass(frozen=True)

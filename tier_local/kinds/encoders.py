@@ -28,7 +28,7 @@ from tier_local.kinds.export_check import ExportMismatchError
 from tier_local.kinds.features import TOKEN_BINS, fit_max_tokens
 from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
-from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
+from tier_local.kinds.layers import PROBABILITIES, HiddenSizes, Mlp, save_onnx
 from tier_local.kinds.metrics import compute_entity_metrics
 from tier_local.kinds.module import (
     IGNORE_INDEX,
@@ -371,10 +371,10 @@ class EmbeddingClassification(_SequenceClassifier[EmbeddingOptions]):
         """Export the MLP to ONNX."""
         description = (
             "`inputs` is the mean of the unchanged base model's `last_hidden_state` over a text's tokens, "
-            f"of which there are at most {self.options.max_tokens}. `outputs` holds the logits."
+            f"of which there are at most {self.options.max_tokens}."
         )
         size = load_config(self.model_folder).hidden_size
-        return save_onnx(model.get_submodule("head"), [size], description, folder)
+        return save_onnx(model.get_submodule("head"), [size], description, folder, PROBABILITIES)
 
     def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
         """Put the exported MLP on the base model."""

@@ -191,7 +191,7 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         names = escape_markdown(", ".join(columns))
         description = (
             f"`inputs` holds the last {length} raw readings, oldest first, of: {names}. "
-            f"`outputs` is the forecast for {self.options.horizon} step(s) after the last."
+            f"The forecast is for {self.options.horizon} step(s) after the last."
         )
         return save_onnx(model, [length, len(columns)], description, folder)
 

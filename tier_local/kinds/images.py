@@ -31,7 +31,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.export_check import ExportMismatchError
 from tier_local.kinds.features import Bins
-from tier_local.kinds.layers import Mlp, save_onnx
+from tier_local.kinds.layers import PROBABILITIES, Mlp, save_onnx
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields
 from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, load_exported_encoder, save_encoder
 from tier_local.models.auto_class import load_config
@@ -170,8 +170,8 @@ class ImageClassification(Classifier[ImageOptions]):
         """Export a pretrained model for PEFT or Transformers, and any other to ONNX."""
         size, channels = self.options.image_size, self.options.channels
         if self.model_folder is None:
-            description = "`inputs` holds bilinearly resized pixels from 0 to 1, and `outputs` the logits."
-            return save_onnx(model, [channels, size, size], description, folder)
+            description = "`inputs` holds bilinearly resized pixels from 0 to 1."
+            return save_onnx(model, [channels, size, size], description, folder, PROBABILITIES)
         # This processor resizes without cropping, as training did.
         processor = {
             "image_processor_type": "ViTImageProcessor",

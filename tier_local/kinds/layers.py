@@ -3,12 +3,14 @@
 import logging
 import os
 import warnings
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import torch
+from numpy.typing import NDArray
 from pydantic import Field
 from torch import Tensor, nn
 
@@ -62,41 +64,72 @@ class OnnxModule(nn.Module):
         options.intra_op_num_threads = 1
         self._session = onnxruntime.InferenceSession(file, options, providers=["CPUExecutionProvider"])
 
+    def run(self, feed: Mapping[str, NDArray[Any]]) -> Tensor:
+        """Return the file's output for named inputs."""
+        return torch.from_numpy(self._session.run(None, feed)[0])
+
     def forward(self, inputs: Tensor) -> Tensor:
-        """Return the outputs for a batch."""
-        return torch.from_numpy(self._session.run(None, {"inputs": inputs.numpy()})[0])
+        """Return the outputs for a batch; for probabilities their logarithms, which are logits."""
+        outputs = self.run({"inputs": inputs.numpy()})
+        return outputs.log() if self._session.get_outputs()[0].name == PROBABILITIES.name else outputs
 
 
-def save_onnx(model: nn.Module, shape: Sequence[int], description: str, folder: Path) -> tuple[str, str]:
+@dataclass(frozen=True)
+class OnnxOutput:
+    """The output of an ONNX file: its name, what it holds, and the layer that computes it from a model's."""
+
+    name: str
+    description: str
+    layer: nn.Module
+
+
+PROBABILITIES = OnnxOutput("probabilities", "each label's probability", nn.Softmax(dim=1))
+PREDICTIONS = OnnxOutput("outputs", "the predictions", nn.Identity())
+
+
+def save_onnx(
+    model: nn.Module,
+    shape: Sequence[int],
+    description: str,
+    folder: Path,
+    output: OnnxOutput = PREDICTIONS,
+    feed: str | None = None,
+) -> tuple[str, str]:
     """Export a model to ONNX, and return the result for `ModuleKind.save`.
 
     Args:
         model: Takes one float32 tensor.
         shape: The shape of one example. The batch size stays variable.
-        description: What the inputs and outputs mean, for the model card.
+        description: What the inputs mean, for the model card.
         folder: Receives the file.
+        output: What the file returns.
+        feed: Python source for the inputs in the card's example. Default: zeros.
     """
     with warnings.catch_warnings():
         # The exporter uses deprecated parts of PyTorch itself.
         warnings.simplefilter("ignore", FutureWarning)
         torch.onnx.export(
-            model,
+            nn.Sequential(model, output.layer).eval(),
             (torch.zeros(2, *shape),),
             folder / ONNX_FILE,
             input_names=["inputs"],
-            output_names=["outputs"],
+            output_names=[output.name],
+            opset_version=20,
             dynamic_shapes=({0: "batch"},),
             external_data=False,
             verbose=False,
         )
+    feed = feed or f'{{"inputs": np.zeros({(1, *shape)}, dtype=np.float32)}}'
     usage = f"""{description}
+
+`{output.name}` holds {output.description}.
 
 ```python
 import numpy as np
 import onnxruntime
 
-inputs = np.zeros({(1, *shape)}, dtype=np.float32)
-(outputs,) = onnxruntime.InferenceSession("{ONNX_FILE}").run(None, {{"inputs": inputs}})
+feed = {feed}
+({output.name},) = onnxruntime.InferenceSession("{ONNX_FILE}").run(None, feed)
 ```
 
 ONNX Runtime sends telemetry to its publisher unless `ORT_DISABLE_TELEMETRY=1` is set."""

@@ -9,40 +9,47 @@ from functools import lru_cache
 from statistics import fmean
 
 import numpy as np
-import torch
+from numpy.typing import ArrayLike
 from torch import Tensor
 
+from contracts.validation.risks import RiskTable
 from tier_local.training.task_model import LOG_ODDS, Scores
 
-METRIC_NAMES = ("accuracy", "auroc", "auprc", "f1", "precision", "recall", "rmse", "mae", "mard")
+_RISK_METRICS = ("auroc", "auprc", "brier", "oe_ratio", "calibration_slope")
+METRIC_NAMES = (*_RISK_METRICS, "accuracy", "f1", "precision", "recall", "rmse", "mae", "mard")
 """The metrics that a `ModuleKind` can take from this module."""
 
 
 def compute_classification_metrics(logits_NC: Tensor, targets_N: Tensor) -> dict[str, float]:
-    """Return accuracy, AUROC, AUPRC (average precision) and F1.
+    """Return AUROC, AUPRC (average precision), F1 and accuracy; for two classes all `compute_risk_metrics`.
 
-    With two classes, the last three describe the second. With more, they are the means over the classes that
+    With two classes, they describe the second. With more, the first three are the means over the classes that
     occur, each against the rest.
     """
-    # Imported late, because training does not need it.
-    from torchmetrics.functional.classification import binary_auroc, binary_average_precision, binary_f1_score
+    labels_N, predicted_N = targets_N.numpy(), logits_NC.numpy().argmax(axis=1)
+    present = np.unique(labels_N).astype(int).tolist()
+    metrics = dict.fromkeys(("auroc", "auprc"), math.nan)
+    if is_binary := logits_NC.shape[1] == 2:
+        metrics = compute_risk_metrics(logits_NC.numpy(), labels_N)
+    elif len(present) > 1 and not np.isnan(scores_NC := logits_NC.double().log_softmax(dim=1).numpy()).any():
+        tables = (RiskTable.from_records(scores_NC[:, label], labels_N == label) for label in present)
+        by_class = [each.compute_discrimination() for each in tables]
+        metrics = {name: fmean(each[name].value for each in by_class) for name in metrics}
+    pairs = ((predicted_N == label, labels_N == label) for label in ([1] if is_binary else present))
+    f1s = (2 * (found & true).sum() / (found.sum() + true.sum()) for found, true in pairs)
+    return metrics | {
+        "f1": fmean(f1s) if len(present) > 1 else math.nan,
+        "accuracy": float((predicted_N == labels_N).mean()),
+    }
 
-    present, predicted_N = torch.unique(targets_N).tolist(), logits_NC.argmax(dim=1)
-    metrics = {"accuracy": float((predicted_N == targets_N).double().mean())}
-    if len(present) < 2:
-        return dict.fromkeys(("auroc", "auprc", "f1"), math.nan) | metrics
-    probabilities_NC, by_class = logits_NC.double().softmax(dim=1), []
-    for label in [1] if logits_NC.shape[1] == 2 else present:
-        scores_N, is_label_N = probabilities_NC[:, label], (targets_N == label).long()
-        by_class.append(
-            [
-                binary_auroc(scores_N, is_label_N, validate_args=False),
-                binary_average_precision(scores_N, is_label_N, validate_args=False),
-                binary_f1_score((predicted_N == label).long(), is_label_N, validate_args=False),
-            ]
-        )
-    auroc, auprc, f1 = torch.tensor(by_class).mean(dim=0).tolist()
-    return {"auroc": auroc, "auprc": auprc, "f1": f1} | metrics
+
+def compute_risk_metrics(logits_N2: ArrayLike, targets_N: ArrayLike) -> dict[str, float]:
+    """Return AUROC, AUPRC, Brier score, observed ÷ expected and calibration slope of the second class."""
+    log_odds_N = np.diff(np.asarray(logits_N2, np.float64))[:, 0]
+    table, found = RiskTable.from_records(log_odds_N, targets_N), {}
+    if 0 < table.events < table.records and np.isfinite(log_odds_N).all():
+        found = table.compute_metrics()
+    return {name: found[name].value if name in found else math.nan for name in _RISK_METRICS}
 
 
 def score_logits(logits_C: Tensor, label: int) -> Scores:

@@ -11,7 +11,7 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
 from tier_local.kinds.base import ExportOptions
 
-OFFSETS_FILE = "label_offsets.json"
+CALIBRATION_FILE = "calibration.json"
 _LIMITATIONS = """## Limitations
 
 This is a research model, not a medical device. Its output can look right and be wrong, so a professional
@@ -59,9 +59,9 @@ def write_model_card(
     usage: str,
     folder: Path,
     *,
-    are_offsets_merged: bool = False,
+    is_calibration_merged: bool = False,
 ) -> None:
-    """Write the `README.md` of an export, and any offsets that its user must apply.
+    """Write the `README.md` of an export, and any calibration that its user must apply.
 
     Args:
         spec: The task.
@@ -70,13 +70,14 @@ def write_model_card(
         library: The library that loads the export.
         usage: Markdown that shows how to load and call the model.
         folder: The export's folder.
-        are_offsets_merged: Whether the weights include `options.label_offsets`.
+        is_calibration_merged: Whether the weights include the options' `logit_scale` and `label_offsets`.
     """
-    if options.label_offsets is not None and not are_offsets_merged:
-        atomic_write(folder / OFFSETS_FILE, json.dumps(options.label_offsets.tolist()).encode())
+    if options.label_offsets is not None and not is_calibration_merged:
+        calibration = {"scale": options.logit_scale, "offsets": options.label_offsets.tolist()}
+        atomic_write(folder / CALIBRATION_FILE, json.dumps(calibration).encode())
         usage += (
-            f"\n\n`{OFFSETS_FILE}` has one number per label, in the task's order. **Add them to "
-            "the labels' logits or log-probabilities** before the softmax."
+            f"\n\n**Before the softmax, multiply the labels' logits or log-probabilities by the `scale` in "
+            f"`{CALIBRATION_FILE}`, and add its `offsets`**, which are in the order of the task's labels."
         )
     front_matter, summary = _render_front_matter(spec, library), _render_summary(spec, options, facts)
     card = f"{front_matter}\n{summary}\n## Use\n\n{usage}\n\n{_LIMITATIONS}"
@@ -96,7 +97,9 @@ def _render_front_matter(spec: TaskSpec, library: str) -> str:
 
 def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, str]) -> str:
     rows, rounds = {name: escape_markdown(text) for name, text in facts.items()}, options.rounds
-    if options.label_offsets is not None:
+    if options.recalibration is not None:
+        rows["probabilities"] = escape_markdown(options.recalibration)
+    elif options.label_offsets is not None:
         rows["probabilities"] = "assume the frequencies of the labels at one hospital, and reveal them"
     elif isinstance(shares := spec.data.stratum_weights, dict):
         mix = ", ".join(f"{escape_markdown(label)} {share:g}" for label, share in shares.items())

@@ -60,6 +60,7 @@ IGNORE_INDEX = -100
 _TOLERANCE_SHARE = 0.05
 """The share of a naive prediction's loss by which an accepted proposal may raise the loss."""
 _MIN_IMPROVEMENT_SHARE = 0.002
+_MIN_LOG_PROBABILITY = -60.0
 _MAX_SHARED_PASS_WEIGHTS = 100_000
 """With more, the padding of a shared pass of DP-SGD costs more time than sharing saves."""
 
@@ -76,6 +77,7 @@ class ArrayExample:
     target: NDArray[Any]
     stratum: int
     label_offsets: NDArray[np.float64] | None = None
+    logit_scale: float = 1.0
 
     @property
     def length(self) -> int:
@@ -221,7 +223,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         return ModuleWeights(model)
 
     def get_output_bias(self, model: nn.Module) -> Tensor | None:
-        """Return the logits' bias, to which an export adds a site's offsets; None puts them in a file."""
+        """Return the logits' bias, whose layer an export calibrates. With None, it looks for that layer."""
         # The built-in models that have an `Mlp` end with it.
         heads = (each for each in model.modules() if isinstance(each, Mlp))
         return next((head[-1].get_parameter("bias") for head in heads), None)
@@ -350,16 +352,12 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         untrained = self._observe(adapter.module, probes)
         adapter.load(tensors)
         trained = self._observe(adapter.module, probes)
-        bias = None if options.label_offsets is None else self.get_output_bias(adapter.module)
-        if bias is not None:
-            offsets = bias.new_tensor(options.label_offsets)
-            bias.data = bias.data + offsets
-            trained = trained + offsets if probes else self._observe(adapter.module, probes)
+        if is_merged := self._merge_calibration(adapter.module, options, probes, trained):
+            trained = _calibrate(trained, options) if probes else self._observe(adapter.module, probes)
+            untrained = _calibrate(untrained, options) if probes else untrained
         library, usage = self.save(adapter.module, options, folder)
         usage = f"{self.describe_preprocessing()}\n\n{usage}".lstrip()
-        with reloading(folder):
-            exported = self._observe(self.load_export(options, folder), probes)
-        require_same_outputs(folder, exported, trained, untrained)
+        self._check_export(options, folder, trained, untrained)
         if self.model_folder is not None:
             copy_licences(self.model_folder.iterdir(), folder)
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
@@ -369,7 +367,38 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             facts["event"] = data.event
         if data.labels:
             facts["labels, in the order of the outputs"] = ", ".join(data.labels)
-        write_model_card(spec, options, facts, library, usage, folder, are_offsets_merged=bias is not None)
+        write_model_card(spec, options, facts, library, usage, folder, is_calibration_merged=is_merged)
+
+    def _merge_calibration(
+        self, model: nn.Module, options: ExportOptions, probes: Sequence[NDArray[Any]], logits: Tensor
+    ) -> bool:
+        """Put any scale and offsets into the linear layer that gives the logits; return whether one does."""
+        if options.label_offsets is None:
+            return False
+        named, size = self.get_output_bias(model), len(options.label_offsets)
+        for layer in reversed([each for each in model.modules() if isinstance(each, nn.Linear)]):
+            # Without probes, nothing would show that a guess is wrong.
+            if layer.out_features != size or layer.bias is None or not (probes or layer.bias is named):
+                continue
+            weight, bias = layer.weight.data, layer.bias.data
+            layer.weight.data, layer.bias.data = options.logit_scale * weight, _calibrate(bias, options)
+            if not probes or self._observe(model, probes).allclose(_calibrate(logits, options), 1e-4, 1e-3):
+                return True
+            layer.weight.data, layer.bias.data = weight, bias
+        return False
+
+    def _check_export(self, options: ExportOptions, folder: Path, trained: Tensor, untrained: Tensor) -> None:
+        """Load an export again, and compare it with the results of `_observe`."""
+        with reloading(folder):
+            outputs = [
+                self._observe(self.load_export(options, folder), self.build_probes()),
+                trained,
+                untrained,
+            ]
+        if self.data.labels and (folder / ONNX_FILE).exists():
+            # Probabilities give the logits only up to a constant, and only until they underflow.
+            outputs = [each.log_softmax(dim=-1).clamp(min=_MIN_LOG_PROBABILITY) for each in outputs]
+        require_same_outputs(folder, *outputs)
 
     @torch.no_grad()
     def _observe(self, model: nn.Module, probes: Sequence[NDArray[Any]]) -> Tensor:
@@ -455,7 +484,7 @@ class Classifier(ModuleKind[OptionsT]):
         return nn.functional.cross_entropy(outputs, targets, reduction="none")
 
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
-        """Return accuracy, AUROC, AUPRC and F1."""
+        """Return AUROC, AUPRC, F1 and accuracy, and for two labels the metrics of calibration."""
         return compute_classification_metrics(outputs, targets)
 
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
@@ -683,6 +712,10 @@ def parse_options(options_type: type[OptionsT], options: Fields) -> OptionsT:
         return options_type.model_validate_json(json.dumps(options), extra="forbid")
     except ValidationError as error:
         raise InvalidInputError(f"data/options: {describe_validation_error(error)}") from None
+
+
+def _calibrate(logits: Tensor, options: ExportOptions) -> Tensor:
+    return options.logit_scale * logits + logits.new_tensor(options.label_offsets)
 
 
 def _start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:

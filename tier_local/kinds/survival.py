@@ -35,9 +35,10 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
-from tier_local.kinds.layers import HiddenSizes
+from tier_local.kinds.layers import HiddenSizes, OnnxOutput
 from tier_local.kinds.metrics import compute_concordance_index, count_concordant_pairs
 from tier_local.kinds.module import ArrayExample, Fields, ModuleModel, parse_options
+from tier_local.kinds.table_export import LinearPredictor
 from tier_local.kinds.tabular import Categories, Tabular, TabularModel, TabularOptions
 from tier_local.training.task_model import LOSS, Scores
 
@@ -94,6 +95,11 @@ class SurvivalModel(TabularModel):
         log_ratios_B1 = super().forward(values_BF)
         baseline_BK: Tensor = self.initial_K + self.baseline(torch.ones_like(log_ratios_B1))
         return baseline_BK + log_ratios_B1
+
+
+class _SurvivalCurve(nn.Module):
+    def forward(self, log_hazards_BK: Tensor) -> Tensor:
+        return torch.exp(-log_hazards_BK.exp().cumsum(dim=1))
 
 
 class TabularSurvival(Tabular[SurvivalOptions]):
@@ -198,10 +204,18 @@ class TabularSurvival(Tabular[SurvivalOptions]):
         interval = np.count_nonzero(np.array(self.options.times, duration.dtype) <= duration)
         return [*super().assign_bins(example), int(event), int(interval)]
 
-    def _describe_outputs(self) -> str:
+    def _describe_output(self) -> OnnxOutput:
         times = ", ".join(f"{time:.10g}" for time in self.options.times)
-        return (
-            f"`np.exp(-np.exp(outputs).cumsum(axis=1))` is the probability of no event by the times {times}."
+        return OnnxOutput("survival", f"the probability of no event by the times {times}", _SurvivalCurve())
+
+    def _describe_sum(self, model: TabularModel) -> LinearPredictor:
+        baseline_K = model.get_buffer("initial_K") + model.get_parameter("baseline.weight")[:, 0]
+        return LinearPredictor(
+            self.data.outcomes[:1],
+            np.ones((1, 1)),
+            dict(zip(self.options.times, baseline_K.double().logcumsumexp(dim=0).tolist(), strict=True)),
+            "hazard_ratio",
+            "With the intercept of one `time`, `exp(-exp(sum))` is the probability of no event by then.",
         )
 
     def _split_follow_up(self, targets_B2: Tensor) -> tuple[Tensor, Tensor]:

@@ -4,8 +4,10 @@ Shapes: B rows, F input values.
 """
 
 import math
+from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -24,17 +26,34 @@ from tier_local.data.disclosure import MIN_PATIENTS
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.export_check import reloading, require_same_outputs
 from tier_local.kinds.features import UNUSUAL_BINS, Scale
-from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
+from tier_local.kinds.layers import (
+    ONNX_FILE,
+    PREDICTIONS,
+    PROBABILITIES,
+    HiddenSizes,
+    Mlp,
+    OnnxModule,
+    OnnxOutput,
+    Standardize,
+    save_onnx,
+)
 from tier_local.kinds.metrics import compute_regression_metrics, list_error_limits, score_errors
 from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
+from tier_local.kinds.table_export import (
+    MAX_Z_SCORE,
+    LinearPredictor,
+    TableInput,
+    describe_inputs,
+    name_inputs,
+    save_coefficients,
+)
 from tier_local.training.task_model import Scores
 
 _MIN_NUMBERS = 0.9
 """Fraction of a numeric column's values that must be numbers."""
-_MAX_Z_SCORE = 10.0
-"""Limits the effect of a typing error."""
 
 
 class Categories(SpecModel):
@@ -100,13 +119,21 @@ class TabularModel(nn.Module):
         parts = [values_BF.isnan().float()]
         if self._number_columns:
             scores = self.standardize(values_BF[:, self._number_columns])
-            parts.append(scores.nan_to_num().clamp(-_MAX_Z_SCORE, _MAX_Z_SCORE))
+            parts.append(scores.nan_to_num().clamp(-MAX_Z_SCORE, MAX_Z_SCORE))
         if self._code_columns:
             parts.append((values_BF[:, self._code_columns] == self.codes).float())
         outputs: Tensor = self.mlp(torch.cat(parts, dim=1))
         return (
             outputs if isinstance(self._output, int) else self._output.mean + self._output.std * outputs[:, 0]
         )
+
+    def split_weights(self) -> list[NDArray[np.float64]]:
+        """Return the first layer's weights by column: for missing, then for its z-score or categories."""
+        weights = self.mlp[0].get_parameter("weight").detach().double().numpy()
+        encoded = self._number_columns + self._code_columns
+        columns = range(weights.shape[1] - len(encoded))
+        sources = np.array([*columns, *encoded])
+        return [weights[:, sources == column] for column in columns]
 
 
 class Tabular(ModuleKind[_OptionsT]):
@@ -156,9 +183,12 @@ class Tabular(ModuleKind[_OptionsT]):
         return [0.0] * len(self._features), label if self.data.labels else 0.0
 
     def build_probes(self) -> list[NDArray[np.float32]]:
-        """Add a row of typical values, and one of missing ones."""
-        typical = [each.mean if isinstance(each, Scale) else 0 for each in self._features.values()]
-        return [*super().build_probes(), *np.array([typical, [np.nan] * len(typical)], np.float32)]
+        """Read rows with every category, missing code and limit of the dictionary, as `predict` would."""
+        columns = self._build_probe_columns()
+        for name in columns.keys() & self.data.dictionary.keys():
+            columns[name] = list(map(CellReader(name, self.data.dictionary[name]).convert, columns[name]))
+        rows = (dict(zip(columns, cells, strict=True)) for cells in zip(*columns.values(), strict=True))
+        return [np.array(self._parse_inputs(row), np.float32) for row in rows]
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the ranges or categories of each column."""
@@ -177,17 +207,50 @@ class Tabular(ModuleKind[_OptionsT]):
         return [each for each in model.modules() if isinstance(each, nn.Linear)] if is_known else ()
 
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
-        """Export to ONNX."""
-        lines = ["`inputs` has these columns, with NaN for a missing value:", ""]
-        for name, each in self._features.items():
-            codes = [] if isinstance(each, Scale) else enumerate([*each.categories, "any other"])
-            meaning = ", ".join(f"{code} for {category}" for code, category in codes) or "the raw number"
-            lines.append(escape_markdown(f"* {name}: {meaning}"))
-        lines += ["", self._describe_outputs()]
-        return save_onnx(model, [len(self._features)], "\n".join(lines), folder)
+        """Export to ONNX with one input for each raw column, and write a linear model's coefficients."""
+        description, feed = describe_inputs(inputs := self._list_inputs())
+        library, usage = save_onnx(model, [len(inputs)], description, folder, self._describe_output(), feed)
+        name_inputs(folder / ONNX_FILE, inputs)
+        if isinstance(model, TabularModel) and not self.options.hidden_sizes:
+            bias = model.mlp[0].get_parameter("bias").detach().double().numpy()
+            text = save_coefficients(inputs, model.split_weights(), bias, self._describe_sum(model), folder)
+            usage += f"\n\n## Coefficients\n\n{text}"
+        return library, usage
 
-    def _describe_outputs(self) -> str:
-        return f"`outputs` holds the {'logits' if self.data.labels else 'predictions'}."
+    def _check_export(self, options: ExportOptions, folder: Path, trained: Tensor, untrained: Tensor) -> None:
+        """Give the file the probes' raw cells, and compare its output with the columns of `predict`."""
+        columns, example = self._build_probe_columns(), self.build_synthetic_example(0)
+        assert example is not None
+
+        def predict(outputs: Tensor) -> Tensor:
+            rows = [list(self.decode(row, example).values()) for row in outputs]
+            # Where further columns follow, `prediction` only summarizes them.
+            return torch.tensor([row[1:] or row[0] for row in rows])
+
+        with reloading(folder):
+            feed = {each.name: each.to_array(columns[each.name]) for each in self._list_inputs()}
+            exported = OnnxModule(folder / ONNX_FILE).run(feed)
+        require_same_outputs(folder, exported, predict(trained), predict(untrained))
+
+    def _list_inputs(self) -> list[TableInput]:
+        return [
+            TableInput(name, each, (), self.data.dictionary.get(name))
+            if isinstance(each, Scale)
+            else TableInput(name, None, each.categories, self.data.dictionary.get(name))
+            for name, each in self._features.items()
+        ]
+
+    def _build_probe_columns(self) -> dict[str, list[Any]]:
+        probes = {each.name: each.list_probes() for each in self._list_inputs()}
+        rows = max(map(len, probes.values()))
+        return {name: list(islice(cycle(cells), rows)) for name, cells in probes.items()}
+
+    def _describe_output(self) -> OnnxOutput:
+        return PROBABILITIES if self.data.labels else PREDICTIONS
+
+    @abstractmethod
+    def _describe_sum(self, model: TabularModel) -> LinearPredictor:
+        """Return what the outputs of a model without hidden layers stand for."""
 
     def _parse_inputs(self, fields: Fields) -> list[float]:
         fields = {**fields, **{each.name: each.convert(fields[each.name]) for each in self._readers}}
@@ -206,6 +269,11 @@ class TabularClassification(Tabular[TabularOptions], Classifier[TabularOptions])
     def build_model(self) -> nn.Module:
         """Return a model that starts by giving all labels the same probability."""
         return TabularModel(list(self._features.values()), self.options.hidden_sizes, len(self.labels))
+
+    def _describe_sum(self, model: TabularModel) -> LinearPredictor:
+        (reference, *others), identity = self.labels, np.eye(len(self.labels))
+        text = f"The sum is the log odds of that outcome against {escape_markdown(repr(reference))}."
+        return LinearPredictor(others, identity[1:] - identity[0], {None: 0.0}, "odds_ratio", text)
 
 
 class TabularRegression(Tabular[RegressionOptions]):
@@ -253,6 +321,10 @@ class TabularRegression(Tabular[RegressionOptions]):
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the bins of a row's values, including its target."""
         return [*super().assign_bins(example), self._target_scale.bins.assign(float(example.target))]
+
+    def _describe_sum(self, model: TabularModel) -> LinearPredictor:
+        scale, text = self._target_scale, "The sum is the prediction."
+        return LinearPredictor([self.data.target], np.array([[scale.std]]), {None: scale.mean}, None, text)
 
     @property
     def _target_scale(self) -> Scale:

@@ -91,19 +91,26 @@ def draw_offsets(
     return np.asarray(np.log((counts_S + pseudocount) / (counts_S.sum() * np.array(shares) + pseudocount)))
 
 
-def with_offsets(examples: Sequence[ExampleT], offsets_S: NDArray[np.float64] | None) -> list[ExampleT]:
-    """Return examples whose losses and predictions include the offsets. None leaves them as they are."""
+def with_offsets(
+    examples: Sequence[ExampleT], offsets_S: NDArray[np.float64] | None, scale: float = 1.0
+) -> list[ExampleT]:
+    """Return examples whose losses and predictions include the offsets. None leaves them as they are.
+
+    A recalibrated model's logits are first multiplied by `scale`, which is not for training.
+    """
     if offsets_S is None:
         return list(examples)
-    return [replace(each, label_offsets=offsets_S) for each in examples]  # type: ignore[type-var]
+    return [replace(each, label_offsets=offsets_S, logit_scale=scale) for each in examples]  # type: ignore[type-var]
 
 
 def adjust_logits(logits: Tensor, examples: Sequence[AnyExample]) -> Tensor:
-    """Add the examples' offsets to their logits, `(B, ..., S)`. Either all or none of them have offsets."""
+    """Scale logits, `(B, ..., S)`, and add the examples' offsets. Either all or none of them have offsets."""
     offsets = [each.label_offsets for each in examples if each.label_offsets is not None]
     if not offsets:
         return logits
     if logits.ndim < 2 or logits.shape[-1] != len(offsets[0]):
         raise InvalidInputError("a classifier's outputs must have one logit per label in the last dimension")
     shape = len(examples), *[1] * (logits.ndim - 2), logits.shape[-1]
+    if (scale := examples[0].logit_scale) != 1:
+        logits = scale * logits
     return logits + upload(np.stack(offsets), logits.device).to(logits.dtype).reshape(shape)

@@ -45,6 +45,10 @@ class AnyExample(Protocol):
         """A site's offset for each label, which the model adds to this example's logits."""
 
     @property
+    def logit_scale(self) -> float:
+        """The factor on the logits before `label_offsets` are added. A batch's examples share it."""
+
+    @property
     def length(self) -> int:
         """The tokens or input values, by which examples are sorted and divided into micro-batches."""
 

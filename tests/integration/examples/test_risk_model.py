@@ -11,12 +11,11 @@ from typing import Any
 
 import nbformat
 import numpy as np
-import onnxruntime
 import pytest
 from nbclient import NotebookClient
-from scipy.special import softmax
 
 from collegium import Run
+from tests.support.exports import run_onnx
 from tests.support.kind_tasks import run
 from tests.support.paths import REPOSITORY
 
@@ -33,9 +32,8 @@ def test_a_private_survival_model_exports_the_true_curves(tmp_path: Path) -> Non
     run_page("how-to/survival.md", "survival", tmp_path)
     trained = Run.load(tmp_path / "run")
     assert trained.spec.privacy is not None
-    inputs = np.array([[80, 2], [50, 0]], dtype=np.float32)
-    (outputs,) = onnxruntime.InferenceSession(tmp_path / "model/model.onnx").run(None, {"inputs": inputs})
-    curves, days = np.exp(-np.exp(outputs).cumsum(axis=1)), [30, 90, 365]
+    curves = run_onnx(tmp_path / "model", [{"age": 80, "stage": "III"}, {"age": 50, "stage": "I"}])
+    days = [30, 90, 365]
     assert curves == pytest.approx(np.exp(-np.outer(np.exp([1.55, -1.55]), days) / 1500), abs=0.15)
     (predicted,) = trained.predict([{"age": 80, "stage": "III"}])
     assert [predicted[f"survival_{day}"] for day in days] == pytest.approx(curves[0], abs=1e-5)
@@ -44,11 +42,14 @@ def test_a_private_survival_model_exports_the_true_curves(tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_the_exported_model_has_learnt_the_risk(tmp_path: Path) -> None:
     run_page("tutorials/risk-model.md", "risk-model", tmp_path)
-    inputs = np.array([[90, 2, 0], [40, np.nan, 2]], dtype=np.float32)
-    (logits,) = onnxruntime.InferenceSession(tmp_path / "model/model.onnx").run(None, {"inputs": inputs})
-    assert logits.argmax(axis=1).tolist() == [1, 0]
-    predicted = Run.load(tmp_path / "run").predict([{"age": 40, "creatinine": None, "ward": "surgery"}])
-    assert predicted[0]["probability_yes"] == pytest.approx(softmax(logits[1])[1], abs=1e-5)
+    rows = [
+        {"age": 90, "creatinine": 2, "ward": "cardiology"},
+        {"age": 40, "creatinine": None, "ward": "surgery"},
+    ]
+    risks = run_onnx(tmp_path / "model", rows)[:, 1]
+    assert risks[0] > 0.5 > risks[1]
+    predicted = Run.load(tmp_path / "run").predict(rows)
+    assert [each["probability_yes"] for each in predicted] == pytest.approx(risks, abs=1e-5)
 
 
 class RecordingClient(NotebookClient):

@@ -69,12 +69,14 @@ class Example:
             task, where the example holds only the prompt.
         stratum: Index of the record's stratum, which in a classification task is its label.
         label_offsets: A site's offset for each label's logit.
+        logit_scale: The factor on the labels' logits before those are added.
     """
 
     input_ids: NDArray[np.int32]
     loss_mask: NDArray[np.bool_]
     stratum: int
     label_offsets: NDArray[np.float64] | None = None
+    logit_scale: float = 1.0
 
     @classmethod
     def from_prompt(cls, input_ids: NDArray[np.int32], stratum: int = 0) -> Example:

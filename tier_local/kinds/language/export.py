@@ -198,7 +198,7 @@ def _build_generation_config(
             repetition_penalty=1.0,
             no_repeat_ngram_size=0,
             max_new_tokens=max(map(len, encoder.label_token_ids)),
-            sequence_bias=build_label_bias(labels, options.label_offsets),
+            sequence_bias=build_label_bias(labels, options.unscaled_offsets),
         )
     else:
         generation = copy.deepcopy(published)
@@ -392,7 +392,7 @@ def _score_branches(
     model: Any, prompt: list[int], encoder: Encoder, options: ExportOptions
 ) -> Iterator[dict[tuple[int, ...], float]]:
     """Choose a label greedily, and yield the score of each longer prefix wherever the labels branch."""
-    offsets = compute_prefix_offsets(encoder.label_token_ids, options.label_offsets)
+    offsets = compute_prefix_offsets(encoder.label_token_ids, options.unscaled_offsets)
     prefix: tuple[int, ...] = ()
     while scores := {each: offset for each, offset in offsets.items() if each[:-1] == prefix}:
         if len(scores) > 1:

@@ -39,7 +39,7 @@ from tier_local.kinds.language.model import CausalLmModel
 from tier_local.kinds.language.objectives import NextTokenObjective
 from tier_local.kinds.language.sizing import estimate_step_cost
 from tier_local.kinds.language.suggestions import suggest_settings
-from tier_local.kinds.metrics import compute_text_metrics, decode_logits, score_logits
+from tier_local.kinds.metrics import compute_risk_metrics, compute_text_metrics, decode_logits, score_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model, require_precision
 from tier_local.models.model_size import estimate_weight_bytes, get_context_length
@@ -221,10 +221,11 @@ class CausalLm(TaskKind[Example]):
         )
 
     def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
-        """Return the accuracy of labels, or the exact match and chrF of generated completions."""
+        """Return the accuracy of labels, with the risk metrics for two; or the exact match and chrF."""
         if isinstance(self.data, ChatData):
             return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
-        return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())}
+        risks = compute_risk_metrics(outputs, targets) if outputs.shape[1] == 2 else {}
+        return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())} | risks
 
     def list_scores(self) -> Mapping[str, float]:
         """Add the scores of a chat model's completions."""

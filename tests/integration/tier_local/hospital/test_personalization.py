@@ -10,10 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-import onnxruntime
 import pytest
-from scipy.special import softmax
 
 import collegium
 from collegium.cli.output import CommandError
@@ -22,6 +19,7 @@ from collegium.machine.api.store import Scope
 from contracts.digests import file_digest
 from deploy.demo import random_llama
 from tests.support import kind_data
+from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.node_settings import set_settings
@@ -91,6 +89,17 @@ def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task:
     own, shared = collegium.Run.load(result["folder"]), collegium.Run.load(task.folder)
     (adjusted,), (plain,) = own.predict(ROWS[:1], adapter="shared"), shared.predict(ROWS[:1])
     assert adjusted["probability_yes"] < plain["probability_yes"] - 0.1
+
+
+def test_the_held_out_patients_recalibrate_the_models(site: Site, task: DraftedTask) -> None:
+    file = site.home / "records/heldout.jsonl"
+    file.write_text(file.read_text().replace('"no"', '"yes"', file.read_text().count('"no"') - 5))
+    brier = personalize(site, task).models["shared"]["brier"].value
+    own, test = collegium.Run.load(site.hospital.find_results(task.spec.digest)), file.with_name("test.jsonl")
+    assert own.evaluate(test).models["shared"]["brier"].value == pytest.approx(brier)
+    for is_applied in (True, False):
+        (found,) = own.predict(ROWS[:1], adapter="shared", recalibration=is_applied)
+        assert (found["probability_yes"] > 0.5) == is_applied
 
 
 def test_test_patients_influence_no_model(site: Site, task: DraftedTask) -> None:
@@ -210,10 +219,9 @@ def test_the_api_personalizes_compares_and_exports(
         client.get(f"{path}/export", headers=authorize(site.hospital.file, Scope.OPERATE)).status_code == 403
     )
     model = zipfile.ZipFile(io.BytesIO(client.get(f"{path}/export").content)).read("model.onnx")
-    (logits,) = onnxruntime.InferenceSession(model).run(None, {"inputs": np.float32([[70, 2, 0]])})
     own = collegium.Run.load(site.hospital.find_results(task.spec.digest))
-    (predicted,) = own.predict([{"age": 70, "lactate": 2, "ward": "icu"}])
-    assert predicted["probability_yes"] == pytest.approx(softmax(logits[0])[1], abs=1e-5)
+    (predicted,) = own.predict(rows := [{"age": 70, "lactate": 2, "ward": "icu"}])
+    assert predicted["probability_yes"] == pytest.approx(run_onnx(model, rows)[0, 1], abs=1e-5)
 
 
 @pytest.mark.parametrize("case", ["choices", "chat", "token-classification", "forecasting"])

@@ -16,11 +16,13 @@ from PIL import Image
 
 import collegium
 from tests.support import kind_data
+from tests.support.exports import run_onnx
 from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation import intervals
+from tier_local.evaluation.calibration import Calibration
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.export_check import ExportMismatchError
 from tier_local.kinds.layers import save_onnx
@@ -109,20 +111,28 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     example = kind.encode(load_records(kind, test)).examples[0]
     model = kind.load_model(task.spec, torch.device("cpu"), None)
     ((_, expected, _),) = model.predict(task.spec.manifest.decode(trained.read_bytes()), [example])
-    check_prediction(Run.load(trained.parent, tmp_path / "models"), rows[0], expected[0])
+    own, calibrated = Run.load(trained.parent, tmp_path / "models"), expected
+    if task.spec.data.labels:
+        own.set_recalibration("federated", Calibration(offsets=(0, -1), scale=0.3))
+        calibrated = 0.3 * expected + torch.tensor([0, -1])
+    check_prediction(own, rows[0], calibrated[0])
     is_lora = task.spec.adapter.method == "lora"
     for number, options in enumerate([["--merged"], ["--base", base]] if is_lora else [[]]):
         out = tmp_path / f"export-{number}"
         run("export", trained.parent, out, *options, task.cache)
         assert (out / "sentencepiece.bpe.model").exists() == (case == "roberta" and "--merged" in options)
         outputs = run_card(out, rows[0])
-        if (out / "model.onnx").exists():
+        if name.startswith("tabular"):
+            outputs = run_onnx(out, rows[:1])
+        elif (out / "model.onnx").exists():
             inputs = example.inputs if case == "series" else example.inputs[None]
             if case == "embeddings":
                 encoder = transformers.AutoModel.from_pretrained(base)
                 inputs = encoder(torch.tensor(inputs)).last_hidden_state.mean(dim=1).detach().numpy()
             (outputs,) = onnxruntime.InferenceSession(out / "model.onnx").run(None, {"inputs": inputs})
-        np.testing.assert_allclose(np.ravel(outputs), expected.ravel(), rtol=1e-3, atol=1e-3)
+        is_softmax = task.spec.data.labels and (out / "model.onnx").exists()
+        wanted = calibrated.softmax(dim=1) if is_softmax else calibrated
+        np.testing.assert_allclose(np.ravel(outputs), wanted.ravel(), rtol=1e-3, atol=1e-3)
     if is_lora:
         export_for_peft(task.spec, trained)
         loaded = peft.PeftModel.from_pretrained(kind.build_model(), trained.parent)
@@ -151,7 +161,7 @@ def run_card(folder: Path, row: dict[str, Any]) -> Any:
     names = {"image": Image.frombytes("L", (12, 12), bytes.fromhex(row["pixels"]))} if "pixels" in row else {}
     with chdir(folder), torch.no_grad():
         exec(code.replace("Your text", row.get("text", "")), names)
-    return names["outputs"]
+    return names.get("outputs")
 
 
 def test_onnx_export_logs_no_warning(
@@ -172,8 +182,10 @@ def test_an_export_that_differs_gets_no_card(
     base = model_type and save(tmp_path / "base", model_type)
     task = DraftedTask(tmp_path, name, make_rows(40), ["--model", base] if base else [], **changes)
     kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
+    random = np.random.RandomState(0)
     tensors = {
-        name: each + np.float32(0.05) for name, each in task.spec.manifest.decode(task.initial).items()
+        name: each + np.float32(random.uniform(0, 0.2, each.shape))
+        for name, each in task.spec.manifest.decode(task.initial).items()
     }
     save_model = kind.save
 

@@ -4,10 +4,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
-import onnxruntime
 import pytest
 import torch
-from scipy.special import expit, softmax
+from scipy.special import expit
 
 import collegium
 from contracts.aggregation import Contribution, aggregate
@@ -15,6 +14,7 @@ from contracts.errors import InvalidTaskSpecError
 from deploy.consortium.poison import poison_adapter
 from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
 from tests.support import kind_data
+from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
@@ -55,9 +55,8 @@ def test_the_exported_model_has_the_true_risks(task: collegium.Task, tmp_path: P
     run = collegium.simulate(task, make_rows(1500, 1), out=tmp_path / "run", threads=1)
     assert not run.relaxed_rules
     test = make_rows(2000, 2)
-    inputs = np.array([[row[name] for name in task.spec.data.inputs] for row in test], np.float32)
-    session = onnxruntime.InferenceSession(run.export(tmp_path / "model") / "model.onnx")
-    risks, true = softmax(session.run(None, {"inputs": inputs})[0], axis=1)[:, 1], expit(inputs[:, 0] - 2.7)
+    risks = run_onnx(run.export(tmp_path / "model"), test)[:, 1]
+    true = expit([row[task.spec.data.inputs[0]] - 2.7 for row in test])
     assert risks == pytest.approx([each["probability_yes"] for each in run.predict(test)], abs=1e-5)
     assert risks.mean() == pytest.approx(true.mean(), rel=0.3)
     # The untrained model has the right mean too.

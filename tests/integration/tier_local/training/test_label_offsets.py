@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import onnxruntime
 import pytest
 import torch
 
@@ -15,18 +14,20 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from deploy.demo import random_llama
 from tests.support import kind_data
+from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import PRIVACY_LIMITS, make_private, with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import task_spec
 from tests.support.workers import NO_LIMITS, assert_close, ignore
 from tier_local.data.records import Message, Record
+from tier_local.evaluation.calibration import Calibration
 from tier_local.evaluation.evaluator import Evaluator
 from tier_local.kinds import load_kind
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.language.encoding import Example
 from tier_local.kinds.language.objectives import NextTokenObjective
-from tier_local.kinds.model_card import OFFSETS_FILE
+from tier_local.kinds.model_card import CALIBRATION_FILE
 from tier_local.models import model_cache
 from tier_local.site import mechanisms
 from tier_local.site.workers.agent import WorkerPlan
@@ -126,8 +127,10 @@ def test_a_language_model_applies_offsets_to_whole_labels(labels: list[str], tmp
     expected = torch.from_numpy(plain + offsets).log_softmax(dim=1)[range(4), [0, 1, 0, 0]]
     assert site.compute_losses(trained, offsets) == pytest.approx(-expected.numpy())
     (folder := tmp_path / "export").mkdir()
-    site.kind.export(site.spec, trained, ExportOptions(label_offsets=offsets), folder)
-    assert json.loads((folder / OFFSETS_FILE).read_text()) == offsets.tolist()
+    site.kind.export(site.spec, trained, ExportOptions(label_offsets=offsets, logit_scale=2), folder)
+    assert json.loads((folder / CALIBRATION_FILE).read_text()) == {"scale": 2, "offsets": offsets.tolist()}
+    scaled = site.learner.model.classify(trained, with_offsets(site.examples, offsets, 2), ignore)
+    assert scaled == pytest.approx(torch.from_numpy(2 * plain + offsets).log_softmax(dim=1).numpy())
 
 
 def test_long_labels_are_adjusted_where_they_branch() -> None:
@@ -159,11 +162,10 @@ def test_the_shared_model_has_the_drafts_risks_and_a_sites_own_model_the_sites(t
     trained, own = site.train(), compute_offsets(site.kind, site.examples)
     for rows, offsets, rate in ((intensive_care, own, 0.4), (everyone, None, 0.08)):
         site.kind.export(site.spec, trained, ExportOptions(label_offsets=offsets), tmp_path)
-        inputs = np.float32([[row["age"]] for row in rows])
-        (logits,) = onnxruntime.InferenceSession(tmp_path / "model.onnx").run(None, {"inputs": inputs})
-        assert float(torch.tensor(logits).softmax(dim=1)[:, 1].mean()) == pytest.approx(rate, rel=0.2)
-    assert not (tmp_path / OFFSETS_FILE).exists()
-    evaluation = Evaluator(site.spec, site.kind, site.records, label_offsets=own).evaluate({"own": trained})
+        assert run_onnx(tmp_path, rows)[:, 1].mean() == pytest.approx(rate, rel=0.2)
+    assert not (tmp_path / CALIBRATION_FILE).exists()
+    evaluator = Evaluator(site.spec, site.kind, site.records, calibrations={"own": Calibration(offsets=own)})
+    evaluation = evaluator.evaluate({"own": trained})
     assert evaluation.models["own"]["loss_nats"].value == pytest.approx(
         site.compute_losses(trained, own).mean(), abs=1e-3
     )

@@ -12,8 +12,10 @@ import numpy as np
 import pyarrow
 import pyarrow.parquet
 import pytest
+import sklearn.metrics
 import torch
 from PIL import Image
+from sklearn.linear_model import LogisticRegression
 
 import collegium
 from contracts.task.tags import BUILTIN_TAGS
@@ -201,11 +203,32 @@ def test_all_image_sources_give_the_same_pixels(tmp_path: Path) -> None:
     assert check(task, folder, "pixels=image").patients == ["7"]
 
 
+@pytest.mark.parametrize("classes", [2, 4])
+def test_classification_metrics_match_scikit_learn(classes: int) -> None:
+    random = np.random.RandomState(0)
+    is_label = np.eye(classes)[labels := random.randint(classes, size=200)]
+    logits = torch.from_numpy(random.randn(200, classes) + is_label)
+    risks, scored = logits.softmax(dim=1).numpy(), [1] if classes == 2 else list(range(classes))
+    expected = {
+        "auroc": sklearn.metrics.roc_auc_score(is_label[:, scored], risks[:, scored]),
+        "auprc": sklearn.metrics.average_precision_score(is_label[:, scored], risks[:, scored]),
+        "f1": sklearn.metrics.f1_score(labels, risks.argmax(axis=1), labels=scored, average="macro"),
+        "accuracy": sklearn.metrics.accuracy_score(labels, risks.argmax(axis=1)),
+    }
+    if classes == 2:
+        expected |= {
+            "brier": sklearn.metrics.brier_score_loss(labels, risks[:, 1]),
+            "oe_ratio": labels.sum() / risks[:, 1].sum(),
+            "calibration_slope": LogisticRegression(C=1e12, tol=1e-9)
+            .fit(np.diff(logits), labels)
+            .coef_.item(),
+        }
+    assert metrics.compute_classification_metrics(logits, torch.from_numpy(labels)) == pytest.approx(expected)
+
+
 def test_metrics_match_hand_calculations() -> None:
-    logits, labels = torch.tensor([[0, -2.0], [0, 1], [0, -1], [0, 2]]), torch.tensor([0, 0, 1, 1])
-    expected = {"auroc": 0.75, "auprc": 5 / 6, "f1": 0.5, "accuracy": 0.5}
-    assert metrics.compute_classification_metrics(logits, labels) == pytest.approx(expected)
-    assert math.isnan(metrics.compute_classification_metrics(logits[:2], labels[:2])["auroc"])
+    logits, labels = torch.tensor([[0, -2.0], [0, 1]]), torch.tensor([0, 0])
+    assert math.isnan(metrics.compute_classification_metrics(logits, labels)["auroc"])
     found = metrics.compute_regression_metrics(torch.tensor([11.0, 13, 0]), torch.tensor([10, 20, math.nan]))
     assert found == pytest.approx({"rmse": 5, "mae": 4, "mard": 0.225})
     # The first entity spans an untagged token, the second is cut short, and the third starts a new sentence.
