@@ -14,7 +14,7 @@ import collegium
 from contracts.digests import file_digest
 from contracts.validation.results import Validation
 from contracts.validation.risks import Recalibration
-from contracts.validation.statistics import NetworkValidation, ValidationStatistics
+from contracts.validation.statistics import CohortStatistics, NetworkValidation, ValidationStatistics
 from tests.support import kind_data, kind_tasks
 from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows, make_table, write_rows
@@ -53,7 +53,7 @@ def make_run(folder: Path, rows: Rows, kind: str = TABLE, **data: Any) -> colleg
 
 def validate(run: collegium.Run) -> Validation:
     digests = {"task_digest": run.spec.digest, "model_digest": file_digest(run.adapters["federated"])}
-    report = NetworkValidation(**digests, statistics=ValidationStatistics.total([]))
+    report = NetworkValidation(**digests, statistics=ValidationStatistics(sites=1, test=CohortStatistics()))
     run.add_validation(
         validation := Validation.combine({"a": report}).model_copy(update={"recalibration": CHANGE})
     )
