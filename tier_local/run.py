@@ -278,7 +278,12 @@ class Run:
         return load_adapter_tensors(self.spec, self.adapters[name], name)
 
     def recalibrate(
-        self, data: DataSource, *, columns: Mapping[str, str] | None = None, adapter: str | None = None
+        self,
+        data: DataSource,
+        *,
+        columns: Mapping[str, str] | None = None,
+        mapping: TomlSource | None = None,
+        adapter: str | None = None,
     ) -> Calibration | None:
         """Fit the risks of a model with two labels to a hospital's own patients, and store the result.
 
@@ -287,6 +292,7 @@ class Run:
         Args:
             data: Records with outcomes, of patients who neither trained the model nor will test it.
             columns: The column for each role, where it differs from the training data's.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
             adapter: One of `adapters`. Default: `default_adapter`.
 
         Returns:
@@ -300,8 +306,11 @@ class Run:
         for path in (each.path for each in files):
             if path.name == TEST_FILE and path.with_name(HELDOUT_FILE).exists():
                 raise InvalidInputError(f"{path} is a data set's test part; recalibrate on {HELDOUT_FILE}")
-        tensors, named = self.load_adapter(name), {**self._contents.columns, **(columns or {})}
-        own = kind.encode(load_records(kind, files, named, lambda text: print_status(f"warning: {text}")))
+        tensors, rules = self.load_adapter(name), SiteMapping.load(mapping)
+        named = self._contents.columns | rules.name_columns(columns)
+        own = kind.encode(
+            load_records(kind, files, named, lambda why: print_status(f"warning: {why}"), rules)
+        )
         if (counts := np.bincount([each.stratum for each in own.examples], minlength=2)).min() < MIN_EVENTS:
             raise InvalidInputError(
                 f"only {counts.min()} record(s) have the label {labels[counts.argmin()]!r}; recalibration "

@@ -126,8 +126,8 @@ def _compare(
     assert private or validation.overall.records == sum(len(each.records) for each in sites)
     sys.stderr.write(
         f"seed {seed}: AUROC {roc_auc_score(died, risks):.3f}, pooled {roc_auc_score(died, pooled):.3f}; "
-        f"risk {risks.mean():.3f}, pooled {pooled.mean():.3f}, observed {fmean(died):.3f}; recalibration "
-        f"{validation.recalibration}; {len(sites)} hospitals validated {validation.overall.records} records\n"
+        f"risk {risks.mean():.3f}, pooled {pooled.mean():.3f}, observed {fmean(died):.3f}; "
+        f"{validation.recalibration!r}; {len(sites)} sites validated {validation.overall.records} records\n"
     )
     return {
         "auroc_gap": roc_auc_score(died, pooled) - roc_auc_score(died, risks),

@@ -30,7 +30,7 @@ _COEFFICIENTS_USAGE = f"""`{COEFFICIENTS_FILE}` has the same model in raw units.
 * the `intercept`;
 * each `number`'s coefficient times the patient's value, clipped to `minimum` and `maximum`;
 * the coefficient of the patient's `category`, or of `other`, which is 0 for the `reference`;
-* for each missing value, the coefficient of `missing`, and count the value as the `reference`.
+* for each value that counts as missing, the coefficient of `missing`, and take `reference` as the value.
 
 """
 

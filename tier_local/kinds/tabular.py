@@ -185,8 +185,6 @@ class Tabular(ModuleKind[_OptionsT]):
     def build_probes(self) -> list[NDArray[np.float32]]:
         """Read rows with every category, missing code and limit of the dictionary, as `predict` would."""
         columns = self._build_probe_columns()
-        for name in columns.keys() & self.data.dictionary.keys():
-            columns[name] = list(map(CellReader(name, self.data.dictionary[name]).convert, columns[name]))
         rows = (dict(zip(columns, cells, strict=True)) for cells in zip(*columns.values(), strict=True))
         return [np.array(self._parse_inputs(row), np.float32) for row in rows]
 

@@ -24,6 +24,7 @@ from tier_local.kinds.export_check import ExportMismatchError
 TABLE, CHANGE = "tabular-classification", Recalibration(intercept=-1.5, slope=0.6)
 DICTIONARY = {
     "age": {"type": "number", "unit": "years", "missingValues": ["99.9"], "constraints": {"maximum": 110.1}},
+    "lactate": {"constraints": None},
     "ward": {"type": "string", "missingValues": ["unknown"], "allowOther": True},
 }
 CLEAN = [
