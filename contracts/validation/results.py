@@ -201,4 +201,5 @@ def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate:
         Estimate.from_normal(value, math.sqrt(variance / trials + noise)),
         0.5 if name == "mse" else 1,
     )
-    return Estimate(value=value**power, low=max(0, mean.low) ** power, high=mean.high**power)
+    limit = 100 if name == "chrf" else math.inf
+    return Estimate(**{key: min(limit, max(0, each)) ** power for key, each in mean})

@@ -132,13 +132,17 @@ class RiskTable:
         if not self.is_informative:
             return Recalibration()
         slope, center = 1.0, math.log(self.events / (self.records - self.events))
-        if self._trend is not None:
-            (_, fitted), (_, error) = self._trend
+        if self._slope is not None:
+            fitted, error = self._slope
             slope = float(np.clip(1 + _shrink(fitted - 1, error), _MIN_SLOPE, _MAX_SLOPE))
         scaled = Recalibration(intercept=(1 - slope) * center, slope=slope)
         if (fit := self.recalibrate(scaled)._regress(fits_slope=False)) is None:
             return Recalibration()
         (shift,), (error,) = fit
+        if self._is_crowded_C[0 if shift < 0 else -1]:
+            # The outer bins are open, so the risks may already lie that far out.
+            return Recalibration()
+        error = math.hypot(error, self._binning_error)
         # With another slope, the old intercept is nothing to fall back on.
         intercept = scaled.intercept + (_shrink(shift, error) if slope == 1 else shift)
         return Recalibration(intercept=round(intercept, 4), slope=round(slope, 4))
@@ -146,7 +150,7 @@ class RiskTable:
     def compute_metrics(self) -> dict[str, Estimate]:
         """Return `auroc`, `auprc`, `brier`, `oe_ratio`, `calibration_slope`, `prevalence` and `mean_risk`.
 
-        The slope is missing if all risks are equal, or separate the outcomes perfectly.
+        The slope is missing if all risks are equal, separate the outcomes perfectly, or fixed bins hide it.
         """
         risks_CQ = self._risks_CQ
         metrics = self.compute_discrimination() | {
@@ -154,10 +158,11 @@ class RiskTable:
         }
         if (expected := self._sum(risks_CQ, risks_CQ)) > 0:
             error = self._propagate(1 / self.events - risks_CQ / expected, -risks_CQ / expected)
-            metrics["oe_ratio"] = Estimate.from_ratio(self.events / expected, error)
-        if self._trend is not None:
-            (_, slope), (_, error) = self._trend
-            metrics["calibration_slope"] = Estimate.from_normal(slope, error)
+            metrics["oe_ratio"] = Estimate.from_ratio(
+                self.events / expected, math.hypot(error, self._binning_error)
+            )
+        if self._slope is not None:
+            metrics["calibration_slope"] = Estimate.from_normal(*self._slope)
         return metrics | {
             "prevalence": Estimate.from_proportion(*self._average(1.0, 0.0)),
             "mean_risk": Estimate.from_proportion(*self._average(risks_CQ, risks_CQ)),
@@ -260,6 +265,28 @@ class RiskTable:
     @cached_property
     def _risks_CQ(self) -> _Array:  # noqa: N802
         return _sigmoid(self.log_odds_CQ)
+
+    @cached_property
+    def _is_crowded_C(self) -> NDArray[np.bool_]:  # noqa: N802
+        """Whether a fixed bin has most records, beyond the noise. Where in it their risks lie is unknown."""
+        noise = math.sqrt(self.noise_variance * len(self.events_C) / 2)
+        return (self.events_C + self.non_events_C > self.records / 2 + noise) & (noise > 0)
+
+    @cached_property
+    def _binning_error(self) -> float:
+        """The standard error that a crowded bin adds to the logarithm of the expected events."""
+        expected_C = (self.events_C + self.non_events_C).clip(min=0) * self._risks_CQ.mean(axis=1)
+        return float(np.average(self.log_odds_CQ.std(axis=1) * self._is_crowded_C, weights=expected_C))
+
+    @cached_property
+    def _slope(self) -> tuple[float, float] | None:
+        """The calibration slope and its standard error, unless a crowded bin could explain it."""
+        if self._trend is None:
+            return None
+        (_, slope), (_, error) = self._trend
+        # An outer bin can only make it look steeper.
+        suspects = self._is_crowded_C[1:-1] if slope < 1 else self._is_crowded_C
+        return None if suspects.any() else (slope, error)
 
     @cached_property
     def _trend(self) -> tuple[_Array, _Array] | None:

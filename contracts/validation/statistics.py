@@ -72,11 +72,13 @@ class MetricSums(_Report):
 class CohortStatistics(_Report):
     """A model's results on a set of patients: `risks` if the task has two labels, or else `metrics`.
 
-    `noise_variance` is that of each count in `risks`.
+    `noise_variance` is that of each count in `risks`. `record_pairs` counts the pairs of records that share a
+    patient, which widen the intervals.
     """
 
     patients: _Count = 0
     records: _Count = 0
+    record_pairs: _Count = 0
     risks: Annotated[tuple[RiskBin, ...], Field(max_length=MAX_RISK_BINS, fail_fast=True)] = ()
     metrics: Annotated[dict[MetricName, MetricSums], Field(max_length=20), _CLOSED] = {}
     noise_variance: _Variance = 0.0
@@ -87,6 +89,7 @@ class CohortStatistics(_Report):
         return cls.model_construct(
             patients=sum(each.patients for each in parts),
             records=sum(each.records for each in parts),
+            record_pairs=sum(each.record_pairs for each in parts),
             risks=merge_bins([each for part in parts for each in part.risks]),
             metrics=_total_by_key((each.metrics for each in parts), MetricSums.total),
             noise_variance=sum(each.noise_variance for each in parts),
@@ -95,7 +98,7 @@ class CohortStatistics(_Report):
     @property
     def design_effect(self) -> float:
         """The factor on variances that counts each patient's records as if they were copies of one."""
-        return max(1.0, self.records / max(1, self.patients))
+        return 1 + 2 * max(0, self.record_pairs) / max(1, self.records)
 
 
 _Groups = Annotated[dict[_Text, CohortStatistics], Field(max_length=1000), _CLOSED]

@@ -12,7 +12,7 @@ REJECTED_FILE = "rejected.json"
 
 
 class RejectedCounts(BaseModel, frozen=True, extra="forbid"):
-    """The rejected rows, and the patients who have no other. Without a patient column, a row is a patient."""
+    """The rejected rows, and the patients who have no other. Without a patient column: the distinct rows."""
 
     records: NonNegativeInt = 0
     patients: NonNegativeInt = 0

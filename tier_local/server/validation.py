@@ -44,7 +44,10 @@ def validate_model(
 
 
 def _select_named(replies: Mapping[str, ValidationReply]) -> dict[str, CohortStatistics]:
-    tested = {site: each.statistics.test for site, each in replies.items() if each.statistics.test.patients}
+    # Not by the number of patients, which noise can turn into 0.
+    tested = {
+        site: test for site, each in replies.items() if (test := each.statistics.test).risks or test.metrics
+    }
     named = {site: each for site, each in tested.items() if replies[site].may_be_named}
     if named and len(tested) - len(named) == 1:
         # The total minus the named hospitals would show the one that has not consented.

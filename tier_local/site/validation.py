@@ -45,6 +45,8 @@ _BIN_GROWTH = 0.15
 """A bin's size relative to the records beyond it. The extreme risks matter most, and get the finest bins."""
 _PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
 """In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
+_WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)
+"""For a task that states no prevalence, so that either label may be rare."""
 _MAX_SCORE = 1e30
 
 
@@ -86,7 +88,9 @@ def score_records(
     # By hash, because files are often sorted by time or by outcome.
     for index in sorted(range(len(records)), key=lambda at: sha256(records[at].identity.encode()).digest()):
         taken[patient := identify(records[index])] += 1
-        if taken[patient] <= (1 if spec.privacy else MAX_RECORDS_PER_PATIENT):
+        # Equal rows without a patient have equal outcomes, so a limit would drop mostly the common one.
+        limit = 1 if spec.privacy else MAX_RECORDS_PER_PATIENT if records[index].patient else math.inf
+        if taken[patient] <= limit:
             chosen.append(index)
     results = [*run(0, MAX_GENERATED, generate=True), *run(MAX_GENERATED, len(chosen), generate=False)]
     return [
@@ -100,23 +104,35 @@ def summarize_in_groups(
     kind: AnyKind, test: Cohort, heldout: Cohort | None, min_patients: int
 ) -> ValidationStatistics:
     """Sum the results so that every value describes `min_patients` or more."""
+    # Only some records may have a score, and its subgroups must not isolate a few of those either.
+    shown = {
+        name: dict(_suppress_subgroups(kind.data, _select_scored(test, name), min_patients))
+        for name in (() if predicts_risk(kind.data) else kind.list_scores())
+    }
 
-    def summarize(cohort: Cohort) -> CohortStatistics:
+    def summarize(cohort: Cohort, scores: Iterable[str] = shown) -> CohortStatistics:
         if (patients := _count_patients(cohort)) < min_patients:
             return CohortStatistics()
-        if predicts_risk(kind.data):
-            risks = merge_bins(list(map(_build_bin, _group_by_risk(cohort, min_patients))))
-            return CohortStatistics(patients=patients, records=len(cohort), risks=risks)
-        scored = {name: [each for each in cohort if name in each.scores] for name in kind.list_scores()}
+        groups = _group_by_risk(cohort, min_patients) if predicts_risk(kind.data) else []
         metrics = {
             name: _round_sums(kind.sum_scores(name, [each.scores for each in own], _MAX_SCORE))
-            for name, own in scored.items()
-            if _count_patients(own) >= min_patients
+            for name in scores
+            if _count_patients(own := _select_scored(cohort, name)) >= min_patients
         }
-        return CohortStatistics(patients=patients, records=len(cohort), metrics=metrics)
+        sizes = Counter(each.patient for each in cohort).values()
+        return CohortStatistics(
+            patients=patients,
+            records=len(cohort),
+            record_pairs=sum(math.comb(min(each, MAX_RECORDS_PER_PATIENT), 2) for each in sizes),
+            risks=merge_bins(list(map(_build_bin, groups))),
+            metrics=metrics,
+        )
 
     subgroups = {
-        column: {name: summarize(each) for name, each in groups.items()}
+        column: {
+            name: summarize(each, [score for score in shown if shown[score][column][name]])
+            for name, each in groups.items()
+        }
         for column, groups in _suppress_subgroups(kind.data, test, min_patients)
     }
     return ValidationStatistics(
@@ -148,6 +164,10 @@ def summarize_privately(
         if heldout is None
         else summarize(kind, heldout, settings.vote_noise_multiplier),
     )
+
+
+def _select_scored(cohort: Cohort, name: str) -> Cohort:
+    return [each for each in cohort if name in each.scores]
 
 
 def _divide(data: Data, cohort: Cohort) -> Iterator[tuple[str, dict[str, Cohort]]]:
@@ -202,9 +222,10 @@ def _build_bin(group: Cohort) -> RiskBin:
 
 def _count_with_noise(kind: AnyKind, cohort: Cohort, noise: float) -> CohortStatistics:
     """Count the outcomes in fixed bins. A patient adds 1 to one count."""
-    negative, positive = get_label_shares(kind.data) or (1, 1)
-    center = _clip(math.log(positive / negative), MAX_LOG_ODDS - _PRIVATE_EDGES[-1])
-    edges = [center + each for each in _PRIVATE_EDGES]
+    edges: Sequence[float] = _WIDE_EDGES
+    if shares := get_label_shares(kind.data):
+        center = _clip(math.log(shares[1] / shares[0]), MAX_LOG_ODDS - _PRIVATE_EDGES[-1])
+        edges = [center + each for each in _PRIVATE_EDGES]
     counts = Counter((bisect_right(edges[1:-1], _get_log_odds(each)), each.has_event) for each in cohort)
     risks = tuple(
         RiskBin(

@@ -215,7 +215,7 @@ def check_data(
     rows = (
         (file, layout, row) for file, layout in result.layouts.items() for row in check.read(file, layout)
     )
-    unusable = defaultdict[RowFile, list[int]](list)
+    unusable = defaultdict[RowFile, dict[int, str]](dict)
     for done, (file, layout, row) in enumerate(rows, 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
@@ -231,7 +231,7 @@ def check_data(
         except (InvalidRecordError, InvalidInputError) as reason:
             name = f"{file.path.name} " if len(result.layouts) > 1 else ""
             result.rejected.setdefault(str(reason), Rejections()).add(f"{name}{file.unit} {row.number}")
-            unusable[file].append(row.number)
+            unusable[file][row.number] = sha256(ascii(row.fields).encode()).hexdigest()
             continue
         result.lines.append(line)
         result.strata.append(record.stratum)
@@ -250,17 +250,17 @@ def check_data(
 
 
 def _count_by_site(
-    result: CheckResult, unusable: Mapping[RowFile, Sequence[int]]
+    result: CheckResult, unusable: Mapping[RowFile, Mapping[int, str]]
 ) -> dict[str, RejectedCounts]:
-    """Count the rows with these numbers. No patient counts twice, as differential privacy requires."""
+    """Count rows, given as hashes by number. Differential privacy lets no patient or copy count twice."""
     records, patients, seen = Counter[str](), Counter[str](), set(result.patients)
-    for file, numbers in unusable.items():
+    for file, hashes in unusable.items():
         cells = result.layouts[file].read_patient_cells(file)
-        for number in numbers:
+        for number, row_hash in hashes.items():
             site = file.sites.get(number, "") if isinstance(file, PooledTable) else ""
             records[site] += 1
             with suppress(InvalidRecordError):
-                patient = parse_patient(cells.get(number)) if result.patients else f"{file.path} {number}"
+                patient = parse_patient(cells.get(number)) if result.patients else row_hash
                 patients[site] += patient not in seen
                 seen.add(patient)
     return {site: RejectedCounts(records=count, patients=patients[site]) for site, count in records.items()}

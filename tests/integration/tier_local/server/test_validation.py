@@ -11,9 +11,11 @@ from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tier_local.data.rejected import RejectedCounts
+from tier_local.kinds import load_kind
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.rules import Rule
 from tier_local.site.policy.approval import build_grant
+from tier_local.tasks.check import check_data
 
 ROWS = make_table(400)
 
@@ -65,6 +67,12 @@ def test_the_cohort_accounts_for_every_row(table: DraftedTask, tmp_path: Path) -
     assert 0 <= count_tested(site, table) - found.test_records < 5
     site.join(table)
     assert decode_success(site.request(table, "statistics")).statistics.excluded["rejected"] == 0
+
+
+def test_copies_of_a_rejected_row_are_one_unit_of_privacy(table: DraftedTask) -> None:
+    rows = [{name: row[name] for name in table.spec.data.columns} for row in ROWS]
+    checked = check_data(load_kind(table.spec.data, None), rows + 9 * [rows[0] | {"label": None}])
+    assert checked.count_excluded() == RejectedCounts(records=9, patients=1)
 
 
 @pytest.mark.slow

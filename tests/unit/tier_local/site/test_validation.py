@@ -9,8 +9,9 @@ from scipy.special import expit
 from sklearn.metrics import roc_auc_score
 
 from contracts.validation.results import CohortResult
-from contracts.validation.risks import Recalibration
+from contracts.validation.risks import Recalibration, RiskTable
 from contracts.validation.statistics import ValidationStatistics
+from tier_local.data.records import Record
 from tier_local.kinds import load_kind
 from tier_local.kinds.sample import parse_data
 from tier_local.site import validation
@@ -29,9 +30,9 @@ def build_kind(name="classification", options=(), **data):
 build_classifier = partial(build_kind, labels=["no", "yes"], stratum_weights={"no": 0.92, "yes": 0.08})
 
 
-def draw(count, seed=0, slope=1.0):
+def draw(count, seed=0, slope=1.0, mean=-3, std=1.3):
     random = np.random.default_rng(seed)
-    log_odds = random.normal(-3, 1.3, count)
+    log_odds = random.normal(mean, std, count)
     events = random.random(count) < expit(-3 + slope * (log_odds + 3))
     return [ScoredRecord(b"%d" % at, bool(events[at]), {}, {"log_odds": log_odds[at]}) for at in range(count)]
 
@@ -81,6 +82,55 @@ def test_no_subgroup_gives_a_small_group_by_subtraction(wards, lower_floor, show
         record.groups.update(ward=ward, floor=names["floor"][at >= lower_floor])
     found = summarize_in_groups(kind, records, None, 5)
     assert [each.patients for each in found.subgroups["ward"].values()] == shown
+
+
+def test_no_subgroup_isolates_one_of_the_few_records_with_a_score():
+    kind = build_kind("regression", {"target_mean": 0, "loss_scale": 3}, subgroups=SUBGROUPS)
+    floors = kind.data.list_subgroups()["floor"]
+    records = [
+        ScoredRecord(
+            b"%d" % at, False, {"floor": floors[at >= 10]}, {"mae" if at < 11 else "mse": 1, "loss_nats": 1}
+        )
+        for at in range(20)
+    ]
+    found = summarize_in_groups(kind, records, None, 5)
+    assert "mae" in found.test.metrics
+    assert found.subgroups["floor"][floors[0]].metrics.keys() == {"loss_nats"}
+
+
+def test_a_few_frequent_patients_widen_the_intervals_by_their_weight():
+    records = draw(100)
+    site = summarize_in_groups(build_classifier(), records + 7 * records[:10], None, 5)
+    assert ValidationStatistics.total([site, site]).test.design_effect == pytest.approx((90 + 640) / 170)
+
+
+@pytest.mark.parametrize(("patient", "count"), [(None, 20), (b"x", 8)])
+def test_equal_rows_are_limited_only_if_they_name_one_patient(patient, count):
+    spec = SimpleNamespace(privacy=None, data=build_classifier().data)
+    learner = SimpleNamespace(score=lambda _, examples, *__: examples)
+    dataset = SimpleNamespace(
+        records=[Record((), 0, patient, {"age": 1})] * 20, examples=[{"log_odds": 0}] * 20
+    )
+    assert len(validation.score_records(spec, learner, {}, dataset, print)) == count
+
+
+@pytest.mark.parametrize(
+    ("mean", "std", "data"),
+    [(-2.7, 0.02, {}), (-2.7, 0.1, {}), (-8.5, 1, {}), (-6, 1.3, {"stratum_weights": "examples"})],
+    ids=["constant", "narrow", "beyond the bins", "rare"],
+)
+def test_fixed_bins_do_not_recalibrate_a_calibrated_model(mean, std, data, monkeypatch):
+    monkeypatch.setattr(validation, "_add_noise", lambda value, _: value)
+    site = summarize_privately(build_classifier(**data), draw(50_000, mean=mean, std=std), None, NOISE)
+    table = RiskTable.from_statistics(site.test)
+    assert table.fit_recalibration() == Recalibration()
+    assert (ratio := table.compute_metrics()["oe_ratio"]).low < 1 < ratio.high
+    assert table.recalibrate(Recalibration(intercept=-3)).fit_recalibration().intercept > 1.5
+
+
+def test_fixed_bins_still_show_overconfidence():
+    site = summarize_privately(build_classifier(), draw(10_000, slope=0.3, mean=-9, std=6), None, NOISE)
+    assert compute([site]).metrics["calibration_slope"].value < 0.6
 
 
 def test_noise_adds_no_events_and_is_inside_the_intervals(monkeypatch):
