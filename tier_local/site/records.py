@@ -246,7 +246,8 @@ class RecordStore:
         known, privacy = {(each.identity, each.patient) for each in usable}, self._scope.spec.privacy
         others = [
             each
-            for each in InventoryPermit(self._site.data_folder).read_all()
+            for file in filter(Path.exists, map(self._site.data_folder.joinpath, RECORD_FILES))
+            for each in read_records_by_line(file, lambda _: None).values()
             if (each.identity, each.patient) not in known
             and (each.patient or privacy is None or privacy.unit == "record")
         ]

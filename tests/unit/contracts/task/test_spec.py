@@ -117,6 +117,7 @@ def test_defaults_are_frozen() -> None:
         "ChoicesData.trainer_types": {},
         "GeometricMedian.clip_to_median": False,
         "GeometricMedian.weights": "equal",
+        "DifferentialPrivacy.max_validations": 0,
         "DifferentialPrivacy.calibrated": False,
         "DifferentialPrivacy.label_noise_multiplier": None,
         "DifferentialPrivacy.max_records_per_patient": 8,

@@ -36,7 +36,7 @@ def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
     commands, layout = CommandsDouble(), RunLayout(tmp_path)
     hub = Mock(supervisor=commands, layout=layout)
     hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
-    DeployedConsortium(Mock(networks=["one", "two"]), hub, {}, hosts, Mock()).approve_task(1)
+    DeployedConsortium(Mock(training_folders=["one", "two"]), hub, {}, hosts, Mock()).approve_task(1)
     configs = [ran[ran.index("--config") + 1] for ran in commands.ran]
     assert configs == [str(layout.network(name) / "node.toml") for name in ("one", "two")]
     assert [ran[:2] == ["on", "two"] for ran in commands.ran] == [False, True]
