@@ -250,7 +250,7 @@ class ModuleData(_Data):
     max_tokens: ClassVar[None] = None
     trainer_roles: ClassVar[None] = None
     # The same shapes can stand for other columns, scales or labels.
-    layout_keys = ("kind", "inputs", "target", "event", "labels", "dictionary", "options")
+    layout_keys = ("kind", "inputs", "target", "event", "labels", "options", "dictionary")
 
     @property
     def outcomes(self) -> tuple[str, ...]:

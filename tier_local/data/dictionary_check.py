@@ -182,10 +182,8 @@ def _describe_column(data: Data, name: str, own: ColumnMapping | None) -> Column
         listed = subgroup.categories
     if listed:
         # Not validated, because a task can have more labels than an entry has categories.
-        missing = column.missing_values if column else ()
-        return Column.model_construct(
-            type="string", categories=listed, allowOther=True, missingValues=missing
-        )
+        changes = {"type": "string", "categories": listed, "allow_other": True}
+        return (column or Column(type="string")).model_copy(update=changes)
     if column is None and ((own and own.is_numeric) or (subgroup and subgroup.cuts)):
         return Column(type="number")
     return column or (Column(type="string") if own else None)

@@ -172,7 +172,7 @@ def _correlate_ranks(first_N: NDArray[np.float64], second_N: NDArray[np.float64]
     ranks = [_rank(each_N[is_known_N]) for each_N in (first_N, second_N)]
     if is_known_N.sum() < 2 * MIN_PATIENTS or not all(map(np.ptp, ranks)):
         return 0
-    return abs(float(np.corrcoef(ranks)[0, 1]))
+    return abs(float(np.corrcoef(ranks[0], ranks[1])[0, 1]))
 
 
 def _rank(values_N: NDArray[np.float64]) -> NDArray[np.float64]:

@@ -88,6 +88,8 @@ class Sample:
         InvalidInputError: The patients are unknown or too few, or a column is missing.
     """
 
+    rows: list[dict[str, Any]]
+
     def __init__(
         self, request: DraftRequest, inputs: Sequence[str] | None, targets: Sequence[str], *, has_labels: bool
     ) -> None:
