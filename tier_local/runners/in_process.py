@@ -97,7 +97,8 @@ def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Si
     if site.policy_file is not None:
         return site
     assert site.data_folder is not None
-    opt_ins = find_opt_ins(job.spec, [each.name for each in network.sites], job.destination)
+    peers = [each.name for each in network.training_sites]
+    opt_ins = {} if site.validates_only else find_opt_ins(job.spec, peers, job.destination)
     if opt_ins:
         _log.warning("%s has the default policy, except for: %s", site.name, ", ".join(opt_ins))
     # The hospital exists for this job only, whose caller hands it the records and the weights.

@@ -294,7 +294,7 @@ def find_refusals(
         yield PolicyRefusalError(Rule.DESTINATIONS, f"{destination} is not among the policy's destinations")
     if use == "train":
         yield from _find_training_refusals(policy, spec.training)
-    yield from find_masking_refusals(policy, spec)
+    yield from find_masking_refusals(policy, spec, use)
     if use == "train" and spec.training.gradient_averaging:
         yield from _find_gradient_refusals(policy, spec.training.batch_size, spec.training.steps)
 
@@ -353,15 +353,20 @@ def find_privacy_refusal(
     )
 
 
-def find_masking_refusals(policy: Policy, spec: TaskSpec) -> Iterator[PolicyRefusalError]:
-    """Yield a refusal unless the task and the policy agree on secure aggregation."""
+def find_masking_refusals(policy: Policy, spec: TaskSpec, use: JobKind) -> Iterator[PolicyRefusalError]:
+    """Yield a refusal unless the task and the policy agree on secure aggregation. Only rounds need peers."""
     if policy.secure_aggregation is not None and not spec.training.secure_aggregation:
         yield PolicyRefusalError(
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"
         )
-    elif policy.secure_aggregation is None and spec.training.secure_aggregation:
+    elif (
+        policy.secure_aggregation is None
+        and spec.training.secure_aggregation
+        and use in ("train", "evaluate")
+    ):
         yield PolicyRefusalError(
-            Rule.SECURE_AGGREGATION, "the task needs secure_aggregation and peers in the policy"
+            Rule.SECURE_AGGREGATION,
+            "to train or vote, the task needs secure_aggregation and peers in the policy",
         )
 
 

@@ -156,7 +156,7 @@ def describe_weights(spec: TaskSpec, grant: Grant | None) -> list[str]:
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
     """Return a warning for each task or policy setting that could expose a single patient record."""
-    refusals = find_masking_refusals(policy, spec)
+    refusals = find_masking_refusals(policy, spec, "train")
     risks = [Risk("refused_by_policy", f"Your site will refuse it: {each.detail}.") for each in refusals]
     if spec.privacy is not None:
         # Its guarantee holds whatever the other settings are.

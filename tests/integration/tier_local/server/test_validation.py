@@ -46,6 +46,14 @@ def test_the_grant_decides_who_is_tested(table: DraftedTask, tmp_path: Path) -> 
     assert decode_refusal_rule(site.request(table, "validate")) is Rule.DATASETS
 
 
+def test_only_rounds_need_the_peers_of_secure_aggregation(tmp_path: Path) -> None:
+    task = DraftedTask(tmp_path / "task", "tabular-classification", ROWS, ["--secure-aggregation"])
+    (site := Site(tmp_path / "site")).join(task)
+    assert decode_refusal_rule(site.request(task, "train")) is Rule.SECURE_AGGREGATION
+    grant(site, task, "statistics")
+    assert count_tested(site, task) == decode_success(site.request(task, "statistics")).statistics.records
+
+
 def test_patients_who_trained_are_never_tested(table: DraftedTask, tmp_path: Path) -> None:
     (site := Site(tmp_path)).join(table)
     before = count_tested(site, table)
