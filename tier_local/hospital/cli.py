@@ -28,7 +28,6 @@ from collegium.cli.output import (
 from collegium.machine.errors import translate_errors
 from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
-from tier_local.cli.common import MappingOption
 from tier_local.cli.run import recalibrate
 
 if TYPE_CHECKING:
@@ -431,7 +430,10 @@ def dataset(
     column: Annotated[
         list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
     ] = None,
-    mapping: MappingOption = None,
+    mapping: Annotated[
+        Path | None,
+        typer.Option(help="A TOML file that maps the data's names, units and spellings to the task's."),
+    ] = None,
     spec_file: SpecOption = None,
     config: ConfigOption = None,
 ) -> CommandResult:
