@@ -65,6 +65,19 @@ def test_from_a_data_frame_to_a_comparison_with_baselines(task: collegium.Task) 
     assert not list(run.folder.rglob("train.jsonl"))
 
 
+def test_the_report_names_only_the_hospital_that_consents(task: collegium.Task) -> None:
+    frame = pd.DataFrame(ROWS).assign(region=["a", "b", "c"] * 200, hospital=["north", "south", "west"] * 200)
+    options, consent = (
+        {"site_column": "hospital", "network_column": "region"},
+        {"destinations": ["site_report"]},
+    )
+    with pytest.raises(collegium.InvalidInputError, match="a/north"):
+        collegium.simulate(task, frame, hospital_policies={"north": consent}, **options)
+    run = collegium.simulate(task, frame, hospital_policies={"a/north": consent}, **options)
+    report = run.report("out/report.html").read_text()
+    assert ("north" in report, "south" in report) == (True, False)
+
+
 def test_the_seed_determines_the_result(task: collegium.Task) -> None:
     first, again, other = (collegium.simulate(task, ROWS, seed=seed).rounds for seed in (1, 1, 2))
     assert first == again != other
