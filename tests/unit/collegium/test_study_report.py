@@ -8,6 +8,7 @@ import pytest
 
 from collegium.study.plots import MAX_FOREST_ROWS, Axis, CurvePlots, Forest, ForestColumn
 from collegium.study.report import Study
+from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.estimates import Estimate
 from contracts.validation.results import Validation
 from contracts.validation.statistics import CohortStatistics, MetricSums, RiskBin, ValidationStatistics
@@ -31,6 +32,16 @@ def test_the_report_has_every_item_result_and_digest() -> None:
     for text in (SPEC.digest, REPORT.model_digest, "6,190 records", "40 excluded", "4,230", "5,700"):
         assert text in html
     assert not re.search(r"<script|<link|src=|href=|url\(", html)
+
+
+def test_a_private_task_states_its_epsilon() -> None:
+    noise = dict.fromkeys(("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"), 2.0)
+    limits = dict.fromkeys(("max_steps", "max_votes", "max_statistics"), 10)
+    privacy = DifferentialPrivacy(unit="patient", epsilon=8, delta=1e-5, sample_rate=0.1, **noise, **limits)
+    spec = SPEC.model_copy(update={"privacy": privacy})
+    html = Study(spec, Validation.combine({"north": REPORT}), epsilon_spent={"north": 7.25}).render()
+    for text in ("ε = 8", "7.25 in north", "6,190 patients"):
+        assert text in html
 
 
 def test_all_text_is_escaped() -> None:
@@ -100,7 +111,12 @@ def draw_extremes(rng: random.Random) -> CohortStatistics:
         for name in rng.sample(["accuracy", "mse", "oe_ratio", "auroc", "items"], 2)
     }
     return CohortStatistics(
-        patients=count(), records=count(), risks=risks, metrics=metrics, noise_variance=size()
+        patients=count(),
+        records=count(),
+        record_pairs=count(),
+        risks=risks,
+        metrics=metrics,
+        noise_variance=size(),
     )
 
 
