@@ -71,6 +71,7 @@ if TYPE_CHECKING:
 
 RUN_FILE, RECALIBRATION_FILE, HOSPITALS_FOLDER = "run.json", "recalibration.json", "hospitals"
 _MAX_LEGEND_ENTRIES = 10
+_FLAT_SLOPE = 0.1
 _ModelT = TypeVar("_ModelT", bound=BaseModel)
 
 
@@ -319,6 +320,11 @@ class Run:
         with progress_bars() as update:
             start = self._find_common_calibration(name)
             fitted = fit_calibration(kind, self._model, tensors, own, start, partial(update, "recalibrating"))
+        if fitted and fitted.scale < _FLAT_SLOPE * (start or Calibration()).scale:
+            print_status(
+                "warning: the outcomes hardly rise with the model's risks, so recalibration flattens them; "
+                "check that the labels are not swapped, and see `collegium evaluate`"
+            )
         self.set_recalibration(name, fitted)
         return fitted
 

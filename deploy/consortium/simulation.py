@@ -125,7 +125,6 @@ def simulate(
             raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(folders)}")
         validating: list[Path] = []
         if external is not None:
-            site_column = site_column or task.columns.get("site")
             folders, validating = _add_external(
                 task, external, site_column, network_column, mapping, folders, layout.data
             )
@@ -263,6 +262,9 @@ def _add_external(
     folder: Path,
 ) -> tuple[DataFolders, list[Path]]:
     """Write the records of the hospitals that only validate; return all folders, and theirs."""
+    if not site_column and (remembered := task.columns.get("site")):
+        # The file of a single hospital needs no site column.
+        site_column = remembered if task.check(data, mapping=mapping).sites else None
     checked, sites, networks = _check_rows(task, data, site_column, network_column, mapping)
     partition = Partitioner().assign(
         checked.strata, checked.patients, sites or [_EXTERNAL] * len(checked.lines), networks

@@ -19,7 +19,7 @@ from contracts.task.data import Data
 from contracts.task.dictionary import Column
 from tier_local.data.cells import EVENT_CODES
 from tier_local.data.dictionary import UNREADABLE, CellReader, Finding
-from tier_local.data.dictionary_draft import find_missing_codes
+from tier_local.data.dictionary_draft import find_missing_codes, is_zero_apart
 from tier_local.data.identifier_columns import split_words
 from tier_local.data.image_scale import IMAGE_KINDS, ImageReader, explain_finding, parse_scale
 from tier_local.data.layout import Layout
@@ -37,6 +37,7 @@ _UNIT_RATIO = 6
 """Below that of most pairs of units, such as 7.5 mmHg per kPa, and above that of adults to most children."""
 _AGE = re.compile(r"(^|_)(age|alter)(_|$)")
 _CONFIRM = "; if they are right, set confirmed = true there"
+_MISSING_CODE = f"looks like a code for missing values; add it to missingValues in the mapping{_CONFIRM}"
 
 
 @dataclass
@@ -214,15 +215,20 @@ def _judge_distribution(reader: CellReader, counts: Counter[Any]) -> Iterator[_P
         low, high = reader.column.typical or (-math.inf, math.inf)
         is_implausible = bool(str(reader.column.constraints)) and (code < 0 < low or code > 3 * high > 0)
         is_frequent = counts[code] >= max(_MIN_VALUES, _MAX_TYPO_SHARE * counts.total())
-        text = f"{code:g} looks like a code for missing values; add it to missingValues in the mapping"
-        yield _Problem(text + _CONFIRM, is_implausible and is_frequent)
+        yield _Problem(f"{code:g} {_MISSING_CODE}", is_implausible and is_frequent)
     if not reader.column.typical:
         return
     (low, high), values_N = reader.column.typical, np.repeat(list(counts), list(counts.values()))
+    if low > 0 and (is_zero_apart(counts) or 4 * counts[0] > counts.total()):
+        # It can also mean "none", as of a dose. Either way, it says nothing about the unit.
+        yield _Problem(f"0 {_MISSING_CODE}")
+        if not len(values_N := values_N[values_N != 0]):
+            return
     first, median, last = np.quantile(values_N, [0.1, 0.5, 0.9])
     is_apart = len(values_N) >= _MIN_VALUES and (last < low or first > high)
     is_far_N = (values_N < low / _UNIT_RATIO) | (values_N > high * _UNIT_RATIO)
-    if not (is_apart or (low > 0 and is_far_N.mean() > 0.25)):
+    is_mixed = is_far_N.mean() > (_MAX_TYPO_SHARE if is_far_N.sum() >= _MIN_VALUES else 0.25)
+    if not (is_apart or (low > 0 and is_mixed)):
         return
     refuses = False
     # No statistic tells the ages at a children's hospital from those of adults in another unit.

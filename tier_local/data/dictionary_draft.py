@@ -43,6 +43,7 @@ _FEW_VALUES, _MAX_CHARACTERS = 10, 80
 _RANGE_MARGIN = 10
 """A drafted range exceeds the sample's by this many widths, so that it admits unlike hospitals."""
 _UNIT_GAP = 2
+_BINARY_CODINGS = ({0, 1}, {1, 2})
 
 
 class Doubts:
@@ -113,6 +114,9 @@ def propose_dictionary(
         if "type" not in given.get(name, {}) and name not in targets:
             _doubt_small_codes(name, {x for each in kept for x in each}, doubts)
         ranges = _propose_ranges(name, kept, doubts)
+        is_guessed = name not in targets and not given.get(name, {}).keys() & {"type", "constraints"}
+        if ranges and is_guessed and {x for each in kept for x in each} in _BINARY_CODINGS:
+            entry["type"] = "integer" if max(map(len, kept)) == 1 else "number"
         if ranges and name in targets and max(map(len, kept)) == 1:
             # A guess must not exclude the patients with the longest stay or follow-up.
             del ranges["constraints"]["maximum"]
@@ -149,6 +153,13 @@ def find_missing_codes(counts: Counter[float], min_count: int) -> list[float]:
         if is_apart or (is_spike and (code < 0 or code > min(high, 100))):
             codes.append(code)
     return codes
+
+
+def is_zero_apart(counts: Counter[float]) -> bool:
+    """Return whether 0 occurs far below a column's other numbers, as a missing code or as "none" would."""
+    positive = [x for x in counts if x > 0]
+    is_varied = len(positive) > 2 * _FEW_VALUES
+    return counts[0] > 0 and is_varied and _is_unsigned(counts) and 4 * min(positive) > median(positive)
 
 
 def _is_unsigned(counts: Counter[float]) -> bool:
@@ -260,8 +271,7 @@ def _propose_codes(
     is_unsigned = _is_unsigned(patients)
     codes = sorted({*find_missing_codes(patients, MIN_PATIENTS), *(common if is_unsigned else ())})
     doubted = {*find_missing_codes(patients, 1), *([-1] if is_unsigned and patients[-1] else ())}
-    positive = sorted(x for x in patients if x > 0 and x not in codes)
-    if patients[0] and is_unsigned and len(positive) > 2 * _FEW_VALUES and 4 * positive[0] > median(positive):
+    if is_zero_apart(Counter({x: count for x, count in patients.items() if x not in codes})):
         doubted.add(0)
     for code in sorted(doubted.difference(codes)):
         doubts.add(name, f"{code:g} may be a code for a missing value; if so, add it to missingValues")
@@ -279,7 +289,7 @@ def _propose_ranges(name: str, numbers: Sequence[Sequence[float]], doubts: Doubt
     )
     if low >= high:
         return {}
-    if distinct in ({0, 1}, {1, 2}):
+    if distinct in _BINARY_CODINGS:
         # A site that has the other of these two codings must notice.
         return {"constraints": {"minimum": low, "maximum": high}}
     middle, margin = ordered[len(ordered) // 2], _RANGE_MARGIN * (high - low)
@@ -291,6 +301,9 @@ def _propose_ranges(name: str, numbers: Sequence[Sequence[float]], doubts: Doubt
     entry: Entry = {"constraints": {"minimum": minimum, "maximum": -_round_down(-maximum, maximum)}}
     if len(distinct) <= _FEW_VALUES:
         return entry
+    if is_zero_apart(Counter(ordered)):
+        # A typical range from 0 would admit every larger unit.
+        ordered = [x for x in ordered if x]
     if gap := _find_gap(ordered):
         doubts.add(
             name, "the values form two distant groups; if these are two units, convert one and draft again"

@@ -13,11 +13,13 @@ from numpy.typing import ArrayLike
 from pydantic import Field
 
 from contracts.spec_model import SpecModel
+from contracts.task.dictionary import Column
 from tier_local.data.disclosure import MIN_PATIENTS, find_contribution_limit, find_shared_maximum
 
 UNUSUAL_BINS = ("(other)", "(missing)")
 _OUTLIER_RANGES = 10
 """A value this many times the central 90% range from the median is taken for a placeholder such as 99999."""
+_MAX_INTEGER_BINS = 10
 _TOKENS_STEP = 64
 _TOKENS_HEADROOM = 1.25
 """Leaves room for the longest records of a small sample, whose own lengths a draft must not show."""
@@ -38,6 +40,15 @@ class Bins:
     def assign(self, value: float) -> int:
         """Return the index of a value's bin."""
         return len(self.edges) + 1 if math.isnan(value) else bisect_right(self.edges, value)
+
+
+class IntegerBins(Bins):
+    """One bin for each of some consecutive integers. The edges are all of them but the lowest."""
+
+    @cached_property
+    def names(self) -> list[str]:
+        """The integers, and the name for missing values."""
+        return [*map(str, [self.edges[0] - 1, *self.edges]), UNUSUAL_BINS[-1]]
 
 
 TOKEN_BINS = Bins([16, 32, 64, 128, 256, 512, 1024, 2048, 4096])
@@ -86,6 +97,19 @@ class Scale(SpecModel):
 @lru_cache(maxsize=4096)
 def _build_bins(mean: float, std: float) -> Bins:
     return Bins([mean + distance * std for distance in range(-2, 3)])
+
+
+def choose_bins(scale: Scale, column: Column | None) -> Bins:
+    """Return a number's bins, except those that its dictionary entry rules out, which noise would fill."""
+    if column is None:
+        return scale.bins
+    low, high = column.constraints.minimum, column.constraints.maximum
+    if column.type == "integer" and low is not None and high is not None:
+        first, last = math.ceil(low), math.floor(high)
+        if 0 < last - first < _MAX_INTEGER_BINS:
+            return IntegerBins(range(first + 1, last + 1))
+    edges = [edge for edge in scale.bins.edges if edge in column.constraints and edge != low]
+    return Bins(edges) if edges else scale.bins
 
 
 def round_shares(counts: Mapping[str, int]) -> dict[str, float]:

@@ -27,7 +27,7 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.export_check import reloading, require_same_outputs
-from tier_local.kinds.features import UNUSUAL_BINS, Scale
+from tier_local.kinds.features import UNUSUAL_BINS, Bins, Scale, choose_bins
 from tier_local.kinds.layers import (
     ONNX_FILE,
     PREDICTIONS,
@@ -157,6 +157,10 @@ class Tabular(ModuleKind[_OptionsT]):
             )
         features: dict[str, Scale | Categories] = {**self.options.features, **categories}
         self._features = {column: features[column] for column in data.inputs}
+        self._bins: dict[str, Bins | Categories] = {
+            name: choose_bins(each, data.dictionary.get(name)) if isinstance(each, Scale) else each
+            for name, each in self._features.items()
+        }
         # The records may have been registered for another task.
         self._readers = [CellReader(name, each) for name, each in data.dictionary.items() if name in features]
 
@@ -191,13 +195,13 @@ class Tabular(ModuleKind[_OptionsT]):
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the ranges or categories of each column."""
         return {
-            name: each.bins.names if isinstance(each, Scale) else [*each.categories, *UNUSUAL_BINS]
-            for name, each in self._features.items()
+            name: each.names if isinstance(each, Bins) else [*each.categories, *UNUSUAL_BINS]
+            for name, each in self._bins.items()
         }
 
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the range or category of each of a row's values."""
-        return list(map(_assign_bin, self._features.values(), example.inputs.tolist()))
+        return list(map(_assign_bin, self._bins.values(), example.inputs.tolist()))
 
     def list_per_example_layers(self, model: nn.Module) -> Sequence[nn.Module]:
         """Return the linear layers, except in a plugin's subclass, which might mix the rows of a batch."""
@@ -337,9 +341,9 @@ def _parse_feature(name: str, feature: Scale | Categories, value: Any) -> float:
     return float(feature.categories.index(text) if text in feature.categories else len(feature.categories))
 
 
-def _assign_bin(feature: Scale | Categories, value: float) -> int:
-    if isinstance(feature, Scale):
-        return feature.bins.assign(value)
+def _assign_bin(feature: Bins | Categories, value: float) -> int:
+    if isinstance(feature, Bins):
+        return feature.assign(value)
     return len(feature.categories) + 1 if math.isnan(value) else int(value)
 
 

@@ -141,6 +141,16 @@ def test_a_hospital_recalibrates_on_a_file_but_not_on_its_test_part(
             run.recalibrate(unfit)
 
 
+def test_recalibration_warns_of_swapped_labels(
+    run: collegium.Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    risks = predict(run, rows := make_table(400, seed=1))
+    draws = np.random.RandomState(0).rand(len(rows)) < risks
+    for labels, warns in ((("no", "yes"), False), (("yes", "no"), True)):
+        run.recalibrate([row | {"label": labels[int(x)]} for row, x in zip(rows, draws, strict=True)])
+        assert ("swapped" in capsys.readouterr().err) == warns
+
+
 @pytest.mark.parametrize("kind", [TABLE, "tabular-regression", "tabular-survival"])
 def test_the_file_and_the_coefficients_give_the_predictions(kind: str, tmp_path: Path) -> None:
     rows = [

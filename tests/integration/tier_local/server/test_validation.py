@@ -135,3 +135,11 @@ def test_a_simulation_validates_at_training_and_external_hospitals(tmp_path: Pat
         [each["label"] for each in abroad], [each["probability_yes"] for each in run.predict(abroad)]
     )
     assert found.networks["abroad"].result.metrics["auroc"].value == pytest.approx(exact, abs=0.01)
+
+
+@pytest.mark.usefixtures("no_memory_limit")
+def test_the_file_of_one_external_hospital_needs_no_site_column(tmp_path: Path) -> None:
+    rows = [row | {"site": ("north", "south")[at % 2]} for at, row in enumerate(ROWS)]
+    task = collegium.draft(rows, kind="tabular-classification", private=False, rounds=1, model_cache=tmp_path)
+    run = collegium.simulate(task, rows, external=make_table(60, seed=1), out=tmp_path / "run")
+    assert run.validation.networks.keys() == {"north", "south", "external"}

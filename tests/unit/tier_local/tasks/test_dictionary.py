@@ -179,6 +179,30 @@ def test_a_sites_own_missing_code_is_found_within_the_range(task: Task) -> None:
     assert task.check(rows, mapping={"age": {"missingValues": ["999"]}}).features["age"]["(missing)"] == 40
 
 
+def test_zeros_for_missing_values_are_named_and_hide_no_other_unit() -> None:
+    rows = make_rows(chol=lambda row: 150 + row["age"] if row["mrn"] % 5 else 0)
+    task, _ = draft(rows)
+    for own in (rows, change(rows, chol=lambda _: 0)):
+        (warning,) = task.check(own).warnings
+        assert warning.startswith("chol: 0 ")
+    with pytest.raises(DictionaryError, match="chol"):
+        task.check(change(rows, chol=lambda row: row["chol"] / 38.67))
+
+
+def test_another_unit_in_a_fifth_of_the_rows_gets_a_warning(task: Task) -> None:
+    rows = make_rows(creatinine=lambda row: row["creatinine"] / (1 if row["mrn"] % 5 else 88.4))
+    assert task.check(rows).warnings
+
+
+def test_patients_are_counted_only_in_bins_that_the_dictionary_allows() -> None:
+    rows = make_rows(smokes=lambda row: int(row["mrn"] < 50), stays=lambda row: (row["mrn"] % 4) ** 2)
+    task, _ = draft(rows)
+    bins, counts = task.load_kind().list_bins(), task.check(rows).features["smokes"]
+    assert bins["smokes"] == ["0", "1", "(missing)"]
+    assert (counts["0"], counts["1"]) == (150, 50)
+    assert not any("-" in name for name in bins["stays"])
+
+
 def test_a_typo_and_a_childrens_hospital_get_only_warnings(task: Task) -> None:
     rows = make_rows(
         60,
