@@ -5,6 +5,7 @@ import gzip
 import os
 import random
 import sys
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,8 @@ from tests.support import kind_data
 from tests.support.kind_data import Rows
 
 NO_REGION = "no-region"
+_MIN_SITE_PATIENTS = 30
+"""Smaller test hospitals are merged within their network, so that all their patients count."""
 
 
 @dataclass(frozen=True)
@@ -53,8 +56,16 @@ def read_stroke_trial() -> Study:
     study = Study([], [])
     for row in _read_csv("stroke_trial"):
         own = _select(row, "RDELAY", "STYPE", row["patient_id"], died=row["ID14"] == "1")
-        part = study.training if row["part"] == "development" else study.test
-        part.append(own | {"site": f"site-{row['HOSPNUM']}", "network": row["COUNTRY"].lower()})
+        own["site"] = f"site-{row['HOSPNUM']}"
+        if row["part"] == "development":
+            study.training.append(own | {"network": row["COUNTRY"].lower()})
+        else:
+            # One country has more hospitals than a simulated network may.
+            study.test.append(own | {"network": f"external-{int(row['HOSPNUM']) % 8}"})
+    sizes = Counter(row["site"] for row in study.test)
+    for own in study.test:
+        if sizes[own["site"]] < _MIN_SITE_PATIENTS:
+            own["site"] = f"{own['network']}-small"
     return study
 
 
