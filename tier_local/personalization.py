@@ -130,7 +130,7 @@ def personalize(
             spec,
             kind,
             records.test.records,
-            calibrations=start and dict.fromkeys([BASE, *adapters], start) | fitted,
+            calibrations=dict.fromkeys([BASE, *adapters], start) | fitted if start else None,
             model=trainer.model,
             intervals=intervals,
             on_progress=report,

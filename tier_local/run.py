@@ -589,7 +589,7 @@ class Run:
 
     def _find_calibration(self, adapter: str, with_recalibration: bool) -> Calibration | None:
         if not with_recalibration or adapter not in self.adapters:
-            return self._contents.owner and self._contents.owner.calibration
+            return self._contents.owner.calibration if self._contents.owner else None
         if (own := self._read_recalibrations()) and (digest := file_digest(self.adapters[adapter])) in own:
             return own[digest]
         if own and not own.keys() & set(map(file_digest, self.adapters.values())):
