@@ -1,6 +1,7 @@
 """The study report: one HTML file, organised by TRIPOD+AI (Collins et al., BMJ 2024;385:e078378)."""
 
 import json
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -75,6 +76,7 @@ class Study:
             label_shares=get_label_shares(data),
             settings=self._list_settings(),
             characteristics=self._list_characteristics(),
+            noise_floor=self._estimate_noise_floor(),
             plots=curves and CurvePlots(curves, _format_number),
             sites=Forest.from_sites(self.validation),
             subgroups=Forest.from_subgroups(self.validation),
@@ -92,6 +94,14 @@ class Study:
             for name, values in sections.items()
             if values
         }
+
+    def _estimate_noise_floor(self) -> float:
+        """Return the count that noise alone rarely reaches in a cell without any patient."""
+        if (privacy := self.spec.privacy) is None or (cohort := self.validation.cohort) is None:
+            return 0
+        # Sites report no negative count, which leaves noise with a mean of 0.4 σ and a deviation of 0.6 σ.
+        std = privacy.compute_statistics_std(len(cohort.features))
+        return std * (0.4 * cohort.sites + 3 * 0.6 * math.sqrt(cohort.sites))
 
     def _list_characteristics(self) -> list[tuple[str | None, list[tuple[str, int]]]]:
         """Return the occupied bins of the labels, whose name is None, and of each feature."""

@@ -71,3 +71,8 @@ class DifferentialPrivacy(SpecModel):
         """
         share = self.max_validations / (self.max_votes + self.max_validations)
         return self.vote_noise_multiplier * math.sqrt(share)
+
+    def compute_statistics_std(self, features: int) -> float:
+        """Return the standard deviation of the noise on a site's counts, given the number of features."""
+        # A record adds 1 to the total, to that of its part, to its label, and to one bin of each feature.
+        return self.statistics_noise_multiplier * math.sqrt(3 + features)

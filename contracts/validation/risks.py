@@ -116,7 +116,8 @@ class RiskTable:
     @property
     def is_informative(self) -> bool:
         """Whether there are `MIN_EVENTS` events and non-events, beyond what noise could explain."""
-        noise = Z_95 * math.sqrt(self.noise_variance * len(self.events_C))
+        # Three standard deviations, because a report has many cohorts, of which the luckiest would show.
+        noise = 3 * math.sqrt(self.noise_variance * len(self.events_C))
         return min(self.events, self.records - self.events) >= MIN_EVENTS + noise
 
     def recalibrate(self, recalibration: Recalibration) -> Self:

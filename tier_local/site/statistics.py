@@ -1,6 +1,5 @@
 """A site's part of a statistics job: counts of its records that describe no small group of patients."""
 
-import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -103,8 +102,7 @@ def compute_private_statistics(
     """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise."""
     patients = group_by_unit([each.record for each in binned], settings.unit)
     sample = [binned[index] for (index,) in sample_patients(patients, 1.0, 1)]
-    # A record adds 1 to the total, to that of its part, to its label, and to one bin of each feature.
-    std = settings.statistics_noise_multiplier * math.sqrt(3 + min(len(bins), MAX_FEATURES))
+    std = settings.compute_statistics_std(min(len(bins), MAX_FEATURES))
 
     def add_noise(count: int) -> int:
         return max(0, round(count + float(sample_gaussian(1, std)[0])))

@@ -40,8 +40,11 @@ def test_a_private_task_states_its_epsilon() -> None:
     privacy = DifferentialPrivacy(unit="patient", epsilon=8, delta=1e-5, sample_rate=0.1, **noise, **limits)
     spec = SPEC.model_copy(update={"privacy": privacy})
     html = Study(spec, Validation.combine({"north": REPORT}), epsilon_spent={"north": 7.25}).render()
-    for text in ("ε = 8", "7.25 in north", "6,190 patients"):
+    for text in ("ε = 8", "7.25 in north"):
         assert text in html
+    cohort = REPORT.cohort.model_copy(update={"records": 6000, "excluded": {"rejected": 500, "withdrawn": 3}})
+    html = Study(spec, Validation.combine({"north": REPORT.model_copy(update={"cohort": cohort})})).render()
+    assert "6,500 patients" in html, "three withdrawals could be noise alone"
 
 
 def test_all_text_is_escaped() -> None:
