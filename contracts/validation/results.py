@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Self
 
 from pydantic import Field
@@ -113,7 +113,7 @@ class Validation(ResponseModel):
         """Add up the networks' reports, given by name. Raises `ValueError` unless all are about one model."""
         ((task_digest, model_digest),) = {(each.task_digest, each.model_digest) for each in reports.values()}
         total = ValidationStatistics.total([each.statistics for each in reports.values()])
-        recalibration = RiskTable.from_statistics(total.heldout).fit_recalibration()
+        recalibration = _fit_recalibration([each.statistics.heldout for each in reports.values()])
         is_changed = recalibration != Recalibration()
         cohorts = [each.cohort for each in reports.values() if each.cohort is not None]
 
@@ -176,6 +176,13 @@ class Validation(ResponseModel):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
         if (change := self.recalibration) is not None:
             yield f"recalibrated: log odds × {change.slope:.2f} {change.intercept:+.2f}"
+
+
+def _fit_recalibration(networks: Sequence[CohortStatistics]) -> Recalibration:
+    """Fit the networks' validation parts. Reports cannot be verified, so no single one may force a change."""
+    fitted = RiskTable.from_statistics(CohortStatistics.total(networks)).fit_recalibration()
+    gains = sorted(RiskTable.from_statistics(each).compute_gain(fitted) for each in networks)
+    return fitted if sum(gains[:-1]) >= 0 else Recalibration()
 
 
 def _divide_sums(cohort: CohortStatistics) -> Iterator[tuple[str, Estimate]]:

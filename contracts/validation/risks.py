@@ -148,6 +148,15 @@ class RiskTable:
         intercept = scaled.intercept + (_shrink(shift, error) if slope == 1 else shift)
         return Recalibration(intercept=round(intercept, 4), slope=round(slope, 4))
 
+    def compute_gain(self, recalibration: Recalibration) -> float:
+        """Return the nats by which a recalibration lowers the summed loss. Any table is large enough."""
+        before_CQ, after_CQ = self.log_odds_CQ, self.recalibrate(recalibration).log_odds_CQ
+        per_event_C, per_non_event_C = (
+            (np.logaddexp(0, sign * before_CQ) - np.logaddexp(0, sign * after_CQ)).mean(axis=1)
+            for sign in (-1, 1)
+        )
+        return float(per_event_C @ self.events_C + per_non_event_C @ self.non_events_C)
+
     def compute_metrics(self) -> dict[str, Estimate]:
         """Return `auroc`, `auprc`, `brier`, `oe_ratio`, `calibration_slope`, `prevalence` and `mean_risk`.
 
