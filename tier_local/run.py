@@ -39,7 +39,7 @@ from tier_local.data.cells import parse_text
 from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.data.layout import Header
 from tier_local.data.mapping import SiteMapping, TomlSource
-from tier_local.data.records import HELDOUT_FILE, TEST_FILE, InvalidRecordError, Message, sample_evenly
+from tier_local.data.records import InvalidRecordError, Message, sample_evenly
 from tier_local.data.row_files import RowFile
 from tier_local.data.tables import DataSource, open_tables
 from tier_local.devices import select_device
@@ -62,7 +62,7 @@ from tier_local.models.model_cache import find as find_base_model
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
-from tier_local.tasks.check import load_records
+from tier_local.tasks.check import load_records, refuse_test_part
 from tier_local.training.saved_adapter import SavedAdapter
 from tier_local.training.task_model import TaskModel
 
@@ -304,9 +304,7 @@ class Run:
         if not os.access(self.folder, os.W_OK):
             raise InvalidInputError(f"{self.folder} is read-only; recalibrate a copy of it")
         name, kind, files = adapter or self.default_adapter, self._kind, open_tables(data)
-        for path in (each.path for each in files):
-            if path.name == TEST_FILE and path.with_name(HELDOUT_FILE).exists():
-                raise InvalidInputError(f"{path} is a data set's test part; recalibrate on {HELDOUT_FILE}")
+        refuse_test_part(files)
         tensors, rules = self.load_adapter(name), SiteMapping.load(mapping)
         named = self._contents.columns | rules.name_columns(columns)
         own = kind.encode(

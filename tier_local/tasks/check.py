@@ -314,6 +314,13 @@ def load_records(
     return checked.records
 
 
+def refuse_test_part(files: Sequence[RowFile]) -> None:
+    """Raise `InvalidInputError` if a file to which a model will be fitted is a data set's test part."""
+    for path in (each.path for each in files):
+        if path.name == TEST_FILE and path.with_name(HELDOUT_FILE).exists():
+            raise InvalidInputError(f"{path} is a data set's test part; use {HELDOUT_FILE}")
+
+
 def _holds_site_records(file: RowFile, data: Data) -> bool:
     if file.format == "JSON lines" and file.compression is None:
         with suppress(InvalidRecordError):

@@ -11,6 +11,7 @@ import pytest
 from contracts.task.data import ChatData, ChoicesData
 from tests.support.chat_tokenizer import CHATML, NO_SYSTEM, make_tokenizer
 from tier_local.data.records import RECORD_FILES, read_records
+from tier_local.data.rejected import REJECTED_FILE
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.encoding import Encoder
@@ -143,7 +144,7 @@ def test_written_records_are_readable_by_the_trainer(tmp_path: Path) -> None:
     for records in (train, heldout):
         assert Encoder(tokenizer, CHAT).encode(records).too_long == 0
     modes = {path.name: path.stat().st_mode & 0o777 for path in (tmp_path / "out").iterdir()}
-    assert modes == dict.fromkeys(RECORD_FILES, 0o600)
+    assert modes == dict.fromkeys((*RECORD_FILES, REJECTED_FILE), 0o600)
 
 
 def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
