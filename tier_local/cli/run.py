@@ -146,33 +146,6 @@ def predict(
     return CommandResult({"file": str(out), "records": len(rows)}, f"wrote {len(rows)} row(s) to {out}")
 
 
-def recalibrate(
-    run: RunArgument,
-    data: Annotated[
-        Path, typer.Argument(help="Records with outcomes, of patients who neither train nor test the model.")
-    ],
-    adapter: Annotated[str | None, typer.Option(help=f"The model. {_DEFAULT_MODEL}")] = None,
-    column: ColumnOption = None,
-    mapping: MappingOption = None,
-    model_cache: CacheOption = DEFAULT_CACHE,
-    threads: ThreadsOption = None,
-) -> CommandResult:
-    """Fit a model's risks to your own patients, for `predict`, `evaluate` and `export`. Nothing is sent."""
-    from tier_local.data.layout import parse_assignments
-
-    columns = parse_assignments(column, "--column")
-    fitted = _load_run(run, model_cache, threads).recalibrate(
-        data, columns=columns, mapping=mapping, adapter=adapter
-    )
-    if fitted is None:
-        return CommandResult(
-            {"calibration": None}, "the risks fit these records within chance; no correction"
-        )
-    return CommandResult(
-        {"calibration": fitted.model_dump(mode="json")}, f"{fitted.describe()}; stored in {run}"
-    )
-
-
 @chat_app.command()
 @exit_on_error(translate_local_errors)
 def chat(

@@ -28,7 +28,7 @@ from collegium.cli.output import (
 from collegium.machine.errors import translate_errors
 from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
-from tier_local.cli.run import recalibrate
+from tier_local.files import DEFAULT_CACHE, USER_CACHE
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
@@ -523,7 +523,30 @@ def personalize(
     return _describe_comparison(hospital, spec.digest)
 
 
-app.result_command("recalibrate")(recalibrate)
+@app.result_command("recalibrate")
+def recalibrate(
+    run: Annotated[Path, typer.Argument(help="The model's folder, with task.json and adapter.safetensors.")],
+    data: Annotated[
+        Path, typer.Argument(help="Records with outcomes, of patients who neither train nor test the model.")
+    ],
+    adapter: Annotated[str | None, typer.Option(help="Default: federated, or else personalized.")] = None,
+    column: Annotated[list[str] | None, typer.Option(help="A column, as ROLE=NAME. Repeatable.")] = None,
+    mapping: Annotated[Path | None, typer.Option(help="A file with your names, units and spellings.")] = None,
+    model_cache: Annotated[
+        Path, typer.Option(help="The folder of base models and plugins.", show_default=USER_CACHE)
+    ] = DEFAULT_CACHE,
+) -> CommandResult:
+    """Fit a model's risks to your own patients, for `predict`, `evaluate` and `export`. Nothing is sent."""
+    from tier_local.data.layout import parse_assignments
+    from tier_local.run import Run
+
+    columns = parse_assignments(column, "--column")
+    fitted = Run.load(run, model_cache).recalibrate(data, columns=columns, mapping=mapping, adapter=adapter)
+    if fitted is None:
+        return CommandResult({"calibration": None}, "no correction: the risks fit within chance")
+    return CommandResult(
+        {"calibration": fitted.model_dump(mode="json")}, f"{fitted.describe()}; stored in {run}"
+    )
 
 
 @app.result_command("comparison")
