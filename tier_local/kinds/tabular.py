@@ -7,7 +7,6 @@ import math
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -264,12 +263,6 @@ class TabularClassification(Tabular[TabularOptions], Classifier[TabularOptions])
     """Predicts a row's label. With `hidden_sizes = []`, this is logistic regression."""
 
     options_type = TabularOptions
-
-    def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
-        super().__init__(data, model_folder)
-        if len(self.labels) == 2:
-            # Faster training overfits the few events of a typical risk model (ADR 0121).
-            self.defaults = replace(self.defaults, learning_rate=1.5e-3)
 
     def parse(self, fields: Fields) -> tuple[list[float], int]:
         """Return one number for each input column, and the label's index."""
