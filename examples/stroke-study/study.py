@@ -82,8 +82,7 @@ def draft_task(training: pd.DataFrame, rounds: int) -> collegium.Task:
         "dictionary": PREDICTORS | {"died": {"type": "string", "description": "Death within 14 days (ID14)"}},
         "subgroups": {"SEX": {}, "AGE": {"cuts": [65, 80]}, "RCONSC": {}},
     }
-    # The learning rate is that of the report in the documentation.
-    return task.update(name="stroke-mortality", purpose=PURPOSE, data=data, training={"learning_rate": 0.003})
+    return task.update(name="stroke-mortality", purpose=PURPOSE, data=data)
 
 
 def main() -> None:
