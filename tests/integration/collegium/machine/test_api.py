@@ -63,6 +63,7 @@ def client(file: Path) -> TestClient:
                 "certify_hospital",
                 "remove_hospital",
                 "report_statistics",
+                "validate",
                 "rotate_key",
                 "create_hub_token",
             },
