@@ -17,7 +17,7 @@ from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
 
 GrantedUse = Literal["train", "evaluate", "statistics"]
-"""What a hospital can approve a task for. `statistics` includes validation."""
+"""The uses for which a hospital can approve a task. `statistics` includes validation."""
 JobKind = Literal[GrantedUse, "validate"]
 OtherDestination = Literal["flock", "site_report"]
 """`flock` is a FLock task's other participants. A `site_report` names the hospital in a validation."""

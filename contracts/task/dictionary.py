@@ -42,7 +42,7 @@ class Constraints(SpecModel):
 
 
 class Notation(SpecModel):
-    """How a file writes a column's values.
+    """The format of a column's values in a file.
 
     Attributes:
         unit: Such as ``mg/dL``.

@@ -1,4 +1,4 @@
-"""What hospitals report about a model. All of it adds up, so sites, networks and the hub share one form.
+"""Additive validation statistics, in one form for sites, networks and the hub.
 
 With differential privacy, values carry noise and may be negative: clipping them at 0 would inflate rare
 events. See ADR 0119.

@@ -30,7 +30,7 @@ from tier_global.rounds.files import RoundFiles
 
 MAX_JOB_S = DAY_S
 RETRY_DAYS = 7
-"""How long after a task's end the node keeps trying to validate it."""
+"""The retry period of a validation, from the task's end."""
 _MIN_JOB_S = 3600
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 60.0, 3600.0
 _REPORTS_FOLDER = "validations"

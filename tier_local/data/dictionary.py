@@ -16,7 +16,7 @@ LIMIT_SIGN = re.compile(r"^(?:[<>]=?|[≤≥])\s*(?=[-.,0-9])|(?<=[0-9][0-9])\+$
 
 
 class Finding(Enum):
-    """What is unusual about a cell."""
+    """An irregularity of a cell."""
 
     LIMIT = auto()
     DECIMAL_COMMA = auto()

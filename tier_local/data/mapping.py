@@ -19,7 +19,7 @@ TomlSource = str | Path | Mapping[str, Any]
 
 
 class ColumnMapping(Notation):
-    """How a site's data differs from one of a task's columns.
+    """The mapping of a site's data to one of a task's columns.
 
     Attributes:
         name: The site's name for the column.

@@ -1,4 +1,4 @@
-"""What turns a classifier's logits into the risks of a population: a scale, and an offset for each label.
+"""Calibration of a classifier's logits for a population: a scale, and an offset for each label.
 
 A hospital's label offsets, the consortium's recalibration and a hospital's own have this form. See ADR 0121.
 """

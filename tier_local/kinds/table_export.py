@@ -74,7 +74,7 @@ class TableInput:
 
 @dataclass(frozen=True, eq=False)
 class LinearPredictor:
-    """What the weighted sum of a linear model stands for.
+    """The meaning of a linear model's weighted sum.
 
     Attributes:
         outcomes: The name of each sum.

@@ -39,7 +39,7 @@ _MAX_LOGGED_REASONS = 3
 
 @dataclass(frozen=True)
 class Excluded:
-    """What a data set's count leaves out: rows that were never registered, and two kinds of records."""
+    """A data set's exclusions: rejected rows, and withdrawn and unusable records."""
 
     rejected: RejectedCounts = field(default_factory=RejectedCounts)
     withdrawn: Sequence[Record] = ()
