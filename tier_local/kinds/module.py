@@ -603,7 +603,7 @@ class ModuleModel(TaskModel[ArrayExample]):
             torch.manual_seed(spec.training.seed)
             module = kind.build_model().to(device)
             if spec.privacy is not None and spec.privacy.calibrated:
-                self.calibrated_bias = _start_at_label_shares(kind, module)
+                self.calibrated_bias = start_at_label_shares(kind, module)
             self.adapter = kind.attach(module, spec.adapter)
         if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
             self.per_example_layers = kind.list_per_example_layers(module)
@@ -718,8 +718,8 @@ def _calibrate(logits: Tensor, options: ExportOptions) -> Tensor:
     return options.logit_scale * logits + logits.new_tensor(options.label_offsets)
 
 
-def _start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
-    """Set the logits' bias to the public mix, so that noisy steps need not learn it; return the bias."""
+def start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
+    """Set the logits' bias to the public mix, so that training need not learn it; return the bias."""
     # A survival model has one output, the log hazard ratio.
     shape = (len(kind.data.labels) if kind.data.labels else 1,)
     # A wrong guess costs accuracy but no privacy, because the gradient's norm is limited in any case.

@@ -7,6 +7,7 @@ import math
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -18,7 +19,7 @@ from pydantic import Field, field_validator
 from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
-from contracts.task.data import ModuleData, ShortName, is_builtin_kind
+from contracts.task.data import ModuleData, ShortName, get_label_shares, is_builtin_kind, predicts_risk
 from contracts.task.dictionary import MAX_CATEGORIES
 from tier_local.data.cells import parse_category, parse_number
 from tier_local.data.dictionary import CellReader
@@ -41,7 +42,14 @@ from tier_local.kinds.layers import (
 )
 from tier_local.kinds.metrics import compute_regression_metrics, list_error_limits, score_errors
 from tier_local.kinds.model_card import escape_markdown
-from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
+from tier_local.kinds.module import (
+    ArrayExample,
+    Classifier,
+    DraftDefaults,
+    Fields,
+    ModuleKind,
+    start_at_label_shares,
+)
 from tier_local.kinds.table_export import (
     MAX_Z_SCORE,
     LinearPredictor,
@@ -54,6 +62,8 @@ from tier_local.training.task_model import Scores
 
 _MIN_NUMBERS = 0.9
 """Fraction of a numeric column's values that must be numbers."""
+_MIN_RISK_RATE = 1e-3
+"""The drafted learning rate for rare outcomes."""
 
 
 class Categories(SpecModel):
@@ -75,6 +85,12 @@ class TabularOptions(SpecModel):
         if any(isinstance(each, dict) and "categories" in each for each in entries):
             raise ValueError('categories belong into data.dictionary (--dictionary), with type = "string"')
         return features
+
+
+class ClassificationOptions(TabularOptions):
+    """Adds whether the untrained model predicts the task's mix of labels, instead of equal probabilities."""
+
+    start_at_prevalence: bool = False
 
 
 class RegressionOptions(TabularOptions):
@@ -259,18 +275,33 @@ class Tabular(ModuleKind[_OptionsT]):
         return [_parse_feature(name, each, fields[name]) for name, each in self._features.items()]
 
 
-class TabularClassification(Tabular[TabularOptions], Classifier[TabularOptions]):
+class TabularClassification(Tabular[ClassificationOptions], Classifier[ClassificationOptions]):
     """Predicts a row's label. With `hidden_sizes = []`, this is logistic regression."""
 
-    options_type = TabularOptions
+    options_type = ClassificationOptions
+
+    def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
+        super().__init__(data, model_folder)
+        if len(shares := get_label_shares(data) or ()) == 2:
+            # A record's information is the outcome's variance, but Adam's steps do not shrink with it.
+            rate = round(4 * math.prod(shares) * self.defaults.learning_rate, 4)
+            self.defaults = replace(self.defaults, learning_rate=max(rate, _MIN_RISK_RATE))
+
+    @classmethod
+    def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
+        """Also start a risk at the prevalence. Otherwise every weight would first serve as an intercept."""
+        return {**super().calibrate(data, rows, model_folder), "start_at_prevalence": predicts_risk(data)}
 
     def parse(self, fields: Fields) -> tuple[list[float], int]:
         """Return one number for each input column, and the label's index."""
         return self._parse_inputs(fields), self.parse_label(fields)
 
     def build_model(self) -> nn.Module:
-        """Return a model that starts by giving all labels the same probability."""
-        return TabularModel(list(self._features.values()), self.options.hidden_sizes, len(self.labels))
+        """Return a model that starts by giving all rows the same probabilities."""
+        model = TabularModel(list(self._features.values()), self.options.hidden_sizes, len(self.labels))
+        if self.options.start_at_prevalence:
+            start_at_label_shares(self, model)
+        return model
 
     def _describe_sum(self, model: TabularModel) -> LinearPredictor:
         (reference, *others), identity = self.labels, np.eye(len(self.labels))

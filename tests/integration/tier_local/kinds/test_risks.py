@@ -190,3 +190,18 @@ def test_the_check_finds_a_file_that_misreads_a_missing_code(
     monkeypatch.setattr(table_export, "MISSING_CATEGORIES", ("",))
     with pytest.raises(ExportMismatchError):
         run.export(tmp_path / "model")
+
+
+@pytest.mark.parametrize(("one_in", "learning_rate"), [(2, 0.003), (5, 0.0019), (20, 0.001)])
+def test_a_draft_starts_at_the_prevalence_and_learns_rare_outcomes_slowly(
+    tmp_path: Path, one_in: int, learning_rate: float
+) -> None:
+    rows = [row | {"label": "no" if at % one_in else "yes"} for at, row in enumerate(make_table(600))]
+    task = collegium.draft(rows, kind=TABLE, private=False)
+    run = collegium.Run.create(
+        tmp_path / "run", task.build(tmp_path / "task").spec, model_cache=tmp_path, columns=task.columns
+    )
+    run.add_adapter("federated", next((tmp_path / "task").glob("*.safetensors")).read_bytes())
+
+    assert predict(run, rows[:5]) == pytest.approx(1 / one_in, rel=0.01)
+    assert task.spec.training.learning_rate == learning_rate

@@ -18,7 +18,7 @@ from deploy.demo import random_llama
 from tests.support.kind_data import Rows, make_images, make_series, make_stays, make_table, write_rows
 from tier_local.data.identifier_columns import explain_identifier_name
 from tier_local.kinds.features import Scale
-from tier_local.kinds.tabular import TabularClassification, TabularOptions
+from tier_local.kinds.tabular import ClassificationOptions, TabularClassification
 
 TABLE, INPUTS = "tabular-classification", ["age", "lactate", "ward"]
 PATIENTS = make_table(60)
@@ -194,7 +194,7 @@ def test_a_kind_cannot_copy_a_rare_value(monkeypatch: pytest.MonkeyPatch) -> Non
     def calibrate(data: Any, rows: Rows, model_folder: None) -> dict[str, Any]:
         return {"wards": sorted({row["ward"] for row in rows})}
 
-    class Options(TabularOptions):
+    class Options(ClassificationOptions):
         wards: list[str]
 
     monkeypatch.setattr(TabularClassification, "options_type", Options)
