@@ -13,6 +13,7 @@ from collegium.study.plots import CurvePlots, Forest
 from contracts.api.statistics import MAX_FEATURES
 from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares, predicts_risk
+from contracts.validation.estimates import Z_95
 from contracts.validation.results import Validation
 from contracts.validation.risks import MIN_EVENTS
 
@@ -68,6 +69,7 @@ class Study:
     def render(self) -> str:
         """Return the report as an HTML document without scripts or links to other files."""
         data, curves = self.spec.data, self.validation.overall.curves
+        excess, shortfall = self._estimate_count_errors()
         return _load_template().render(
             vars(self),
             data=data,
@@ -76,7 +78,8 @@ class Study:
             label_shares=get_label_shares(data),
             settings=self._list_settings(),
             characteristics=self._list_characteristics(),
-            noise_floor=self._estimate_noise_floor(),
+            noise_floor=excess,
+            shortfall=shortfall,
             plots=curves and CurvePlots(curves, _format_number),
             sites=Forest.from_sites(self.validation),
             subgroups=Forest.from_subgroups(self.validation),
@@ -95,28 +98,46 @@ class Study:
             if values
         }
 
-    def _estimate_noise_floor(self) -> float:
-        """Return the count that noise alone rarely reaches in a cell without any patient."""
-        if (privacy := self.spec.privacy) is None or (cohort := self.validation.cohort) is None:
-            return 0
-        # Sites report no negative count, which leaves noise with a mean of 0.4 σ and a deviation of 0.6 σ.
+    def _estimate_count_errors(self) -> tuple[int, int]:
+        """Return by how much a count of the cohort can be too high, and too low. Noise rarely exceeds it."""
+        if (cohort := self.validation.cohort) is None:
+            return 0, 0
+        if (privacy := self.spec.privacy) is None:
+            return 0, cohort.max_rounding_error
         std = privacy.compute_statistics_std(len(cohort.features))
-        return std * (0.4 * cohort.sites + 3 * 0.6 * math.sqrt(cohort.sites))
+        margin = Z_95 * std * math.sqrt(cohort.sites)
+        # Sites report no negative count, which adds up to 0.4 σ to the mean of each.
+        return math.ceil(0.4 * std * cohort.sites + margin), math.ceil(margin)
 
-    def _list_characteristics(self) -> list[tuple[str | None, list[tuple[str, int]]]]:
-        """Return the occupied bins of the labels, whose name is None, and of each feature."""
+    def _list_characteristics(self) -> list[tuple[str | None, list[tuple[str, str, str]]]]:
+        """Return the occupied bins of the labels, whose name is None, and of each feature.
+
+        Counts and percentages are ranges, because any single number would be biased for rare values.
+        """
         if (cohort := self.validation.cohort) is None:
             return []
+        excess, shortfall = self._estimate_count_errors()
+        min_total, max_total = max(1, cohort.records - excess), max(1, cohort.records + shortfall)
+
+        def build_row(text: str, *counts: int) -> tuple[str, str, str]:
+            low, high = max(0, sum(counts) - excess * len(counts)), sum(counts) + shortfall * len(counts)
+            shares = min(100, 100 * low / max_total), min(100, 100 * high / min_total)
+            return text, _format_range(low, high), _format_range(*shares, decimals=1)
+
         tables = []
         for name, counts in ((None, cohort.labels), *islice(cohort.features.items(), MAX_FEATURES)):
-            bins = [each for each in counts.items() if each[1]]
+            bins, rest = [each for each in counts.items() if each[1]], []
             if len(bins) > _MAX_BINS:
                 bins.sort(key=lambda each: -each[1])
-                rest = bins[_MAX_BINS - 1 :]
-                bins[_MAX_BINS - 1 :] = [(f"{len(rest)} rarer values", sum(count for _, count in rest))]
+                bins, rare = bins[: _MAX_BINS - 1], [count for _, count in bins[_MAX_BINS - 1 :]]
+                rest = [build_row(f"{len(rare)} rarer values", *rare)]
             if bins:
-                tables.append((name, bins))
+                tables.append((name, [build_row(*each) for each in bins] + rest))
         return tables
+
+
+def _format_range(low: float, high: float, decimals: int = 0) -> str:
+    return "–".join(dict.fromkeys(_format_number(each, decimals) for each in (low, high)))
 
 
 def _format_number(number: float, decimals: int = 0) -> str:

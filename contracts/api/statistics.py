@@ -26,6 +26,7 @@ class DatasetStatistics(BaseModel):
     Each hospital rounds down to a multiple of its minimum cell size, and reports 0 for fewer patients than
     that. `records` includes `heldout_records` and `test_records`, but not the `excluded` ones. `patients`
     counts only where records name their patient. `features` has the records in each bin of each feature.
+    `max_rounding_error` is the most that rounding can have taken from a count.
 
     With differential privacy, a hospital instead counts one record per patient, and adds noise. `excluded`
     then counts the patients who have no usable record.
@@ -38,6 +39,7 @@ class DatasetStatistics(BaseModel):
     heldout_records: _Count
     test_records: _Count = 0
     excluded: dict[Exclusion, _Count] = {}
+    max_rounding_error: _Count = 0
     patients: _Count
     labels: _Histogram
     features: Annotated[
@@ -60,6 +62,7 @@ class DatasetStatistics(BaseModel):
             heldout_records=sum(part.heldout_records for part in parts),
             test_records=sum(part.test_records for part in parts),
             excluded=dict(excluded),
+            max_rounding_error=sum(part.max_rounding_error for part in parts),
             patients=sum(part.patients for part in parts),
             labels=dict(labels),
             features={name: dict(counts) for name, counts in features.items()},

@@ -71,6 +71,7 @@ class NetworkResult(ResponseModel):
 
     sites: int
     external_sites: int
+    absent_sites: dict[Absence, int]
     result: CohortResult
     hospitals: dict[str, CohortResult]
 
@@ -83,6 +84,7 @@ class CohortCounts(ResponseModel):
     heldout_records: int
     test_records: int
     excluded: dict[Exclusion, int]
+    max_rounding_error: int
     patients: int
     labels: dict[str, int]
     features: dict[str, dict[str, int]]
@@ -133,6 +135,7 @@ class Validation(ResponseModel):
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
+                    absent_sites=each.absent_sites,
                     result=CohortResult.compute(each.statistics.test, recalibration, curves=False),
                     hospitals=compute_all(each.hospitals),
                 )
@@ -169,7 +172,9 @@ class Validation(ResponseModel):
 
     def _list_notes(self) -> Iterator[str]:
         yield f"{self.sites} hospital(s), of which {self.external_sites} only validate; 95% intervals"
-        yield from (f"{count} more hospital(s): {reason}" for reason, count in self.absent_sites.items())
+        for name, network in self.networks.items():
+            for reason, count in network.absent_sites.items():
+                yield f"not included: {count} hospital(s) of {sanitize_line(name)} ({reason})"
         if not self.overall.metrics:
             yield "too few test patients or events for any metric: add hospitals that only validate"
         elif not all(each.metrics for _, each in self._list_cohorts()):

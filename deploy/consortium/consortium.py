@@ -17,10 +17,9 @@ from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, read
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.network import Network
-from tier_local.site.policy.schema import Policy, read_policy
+from tier_local.site.policy.schema import VALIDATION_USES, Policy, read_policy
 from tier_local.site.simulated import (
     DEFAULT_APPROVAL,
-    VALIDATION_USES,
     ApprovalOptions,
     create_simulated_hospital,
     describe_simulated_consent,

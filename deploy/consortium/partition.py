@@ -133,7 +133,12 @@ class Partitioner:
 
 
 def write_partition(
-    checked: CheckResult, partition: Partition, folder: Path, *, is_private: bool = False
+    checked: CheckResult,
+    partition: Partition,
+    folder: Path,
+    *,
+    is_private: bool = False,
+    validates_only: bool = False,
 ) -> DataFolders:
     """Write each hospital's records to `folder/NETWORK/HOSPITAL`, holding out those that a real one would.
 
@@ -142,6 +147,7 @@ def write_partition(
         partition: Indices into them.
         folder: Receives the tree.
         is_private: Whether the task has differential privacy.
+        validates_only: Whether the hospitals only validate, so that any number of records will do.
 
     Raises:
         InvalidInputError: A hospital has too few records to hold any out.
@@ -156,7 +162,13 @@ def write_partition(
             numbers = {patient: number for number, patient in enumerate(own.patients)}
             pseudonyms = [numbers[each].to_bytes(16) for each in own.patients]
             try:
-                write_split(own, folder / network / site, pseudonyms, is_private=is_private)
+                write_split(
+                    own,
+                    folder / network / site,
+                    pseudonyms,
+                    is_private=is_private,
+                    validates_only=validates_only,
+                )
             except InvalidInputError as error:
                 raise InvalidInputError(f"{network}/{site} has {len(indices)} records: {error}") from error
     return find_hospitals(folder)

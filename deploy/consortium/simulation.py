@@ -270,7 +270,7 @@ def _add_external(
         checked.strata, checked.patients, sites or [_EXTERNAL] * len(checked.lines), networks
     )
     written = write_partition(
-        checked, partition, folder / f".{_EXTERNAL}", is_private=bool(task.spec.privacy)
+        checked, partition, folder / f".{_EXTERNAL}", is_private=bool(task.spec.privacy), validates_only=True
     )
     merged = {name: dict(each) for name, each in training.items()}
     for name, hospitals in written.items():

@@ -231,7 +231,10 @@ def validate(
     node = _open_node(config)
     validation = node.validate(task, print_status, repeat=repeat)
     audit_command(node.config.file, f"validate task {task}")
-    return CommandResult(validation.model_dump(mode="json"), str(validation))
+    lines = [str(validation)]
+    if validation.absent_sites:
+        lines.append(f"once the absent hospitals can take part, run: collegium node validate {task} --repeat")
+    return CommandResult(validation.model_dump(mode="json"), "\n".join(lines))
 
 
 @app.result_command("fetch-plugin")

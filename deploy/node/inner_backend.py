@@ -50,10 +50,12 @@ class LocalTierBackend:
         losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
         return EvaluationResult(losses_nats, report.traffic)
 
-    def validate(self, job: Job, files: JobFiles, out: Path) -> NetworkValidation:
-        """Evaluate the job's parent on the hospitals' test patients."""
+    def validate(self, job: Job, files: JobFiles, out: Path, min_sites: int = 1) -> NetworkValidation:
+        """Evaluate the job's parent on the hospitals' test patients, if `min_sites` accept the job."""
         with _translate_errors():
-            return commands.validate(Network.read(self._settings_file), job, files, out, self._runner)
+            return commands.validate(
+                Network.read(self._settings_file), job, files, out, self._runner, min_sites
+            )
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of the policy that the network approves for each hospital."""

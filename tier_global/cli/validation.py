@@ -53,7 +53,7 @@ def report_validation(
         repeat: Ask the hospitals even if there is a report about this model.
 
     Raises:
-        InnerJobError: No hospital validated the model, or fewer than before.
+        InnerJobError: No hospital validated the model, or too few to replace the earlier report.
         TierGlobalError: The chain cannot be read, or the model does not descend from true aggregates.
         HubError: The hub is unreachable or rejects a request.
     """
@@ -63,11 +63,10 @@ def report_validation(
         file = folder / f"{state.parent_digest}.json"
         report = earlier = NetworkValidation.model_validate_json(file.read_bytes()) if file.exists() else None
         if report is None or repeat:
-            # After a crash, the network's server recognizes the first job by its purpose.
-            purpose = secrets.token_hex(16) if earlier else f"validation:{task}"
-            report = _run_job(config, backend, task, state, sign_in(), purpose)
-            if earlier and (sites := report.statistics.sites) < earlier.statistics.sites:
-                raise InnerJobError(f"only {sites} hospital(s) took part, so the earlier report stays")
+            report = _run_job(config, backend, task, state, sign_in(), earlier)
+            if earlier and _count_cohort_sites(report) < _count_cohort_sites(earlier):
+                # Counts have a budget of their own, which may be spent.
+                report = report.model_copy(update={"cohort": earlier.cohort})
             atomic_write(file, report.model_dump_json().encode(), is_private=True)
         with Client(config.hub_url, sign_in(), transport=build_hub_transport(config)) as hub:
             hub.report_validation(config.address, task, report)
@@ -75,7 +74,12 @@ def report_validation(
 
 
 def _run_job(
-    config: NodeConfig, backend: InnerBackend, task: int, state: TaskView, token: str, purpose: str
+    config: NodeConfig,
+    backend: InnerBackend,
+    task: int,
+    state: TaskView,
+    token: str,
+    earlier: NetworkValidation | None,
 ) -> NetworkValidation:
     verify_model(config, hub := connect_hub(config, token), task, state)
     with TemporaryDirectory() as scratch:
@@ -86,9 +90,18 @@ def _run_job(
             spec=spec,
             parent_digest=state.parent_digest,
             deadline_unix_s=time.time() + min(max(_MIN_JOB_S, state.terms.committing_s), MAX_JOB_S),
-            purpose=purpose,
+            # After a crash, the network's server recognizes the first job by its purpose.
+            purpose=secrets.token_hex(16) if earlier else f"validation:{task}",
         )
-        return backend.validate(job, {state.parent_digest: model}, Path(scratch, "out"))
+        min_sites = earlier.statistics.sites if earlier else 1
+        if earlier and earlier.absent_sites and spec.privacy:
+            # Keep the others' budget until an absent hospital is back.
+            min_sites += 1
+        return backend.validate(job, {state.parent_digest: model}, Path(scratch, "out"), min_sites)
+
+
+def _count_cohort_sites(report: NetworkValidation) -> int:
+    return report.cohort.sites if report.cohort else 0
 
 
 class ValidationScheduler:

@@ -82,8 +82,8 @@ class InnerBackend(Protocol):
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Evaluate the parent and the named adapters, given as files or recipes, on held-out records."""
 
-    def validate(self, job: Job, files: JobFiles, out: Path) -> NetworkValidation:
-        """Evaluate the job's parent on the hospitals' test patients."""
+    def validate(self, job: Job, files: JobFiles, out: Path, min_sites: int = 1) -> NetworkValidation:
+        """Evaluate the job's parent on the hospitals' test patients, if `min_sites` accept the job."""
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of each hospital's policy, which the node signs when it approves a task."""

@@ -178,6 +178,9 @@ def check(
     out: Annotated[
         Path | None, typer.Option(help="Folder for a hospital's train.jsonl, heldout.jsonl and test.jsonl.")
     ] = None,
+    validates_only: Annotated[
+        bool, typer.Option("--validates-only", help="Let --out write records that are too few to train on.")
+    ] = False,
     presidio: Annotated[
         str | None,
         typer.Option(
@@ -208,7 +211,13 @@ def check(
         is_private = bool(loaded.settings.get("privacy"))
         patients = checked.patients if is_private else []
         pseudonyms = {each: secrets.token_bytes(16) for each in patients}
-        split = write_split(checked, out, [pseudonyms[each] for each in patients], is_private=is_private)
+        split = write_split(
+            checked,
+            out,
+            [pseudonyms[each] for each in patients],
+            is_private=is_private,
+            validates_only=validates_only,
+        )
     text = format_check_report(report := checked.summarize(split, detector))
     text += f"\n{terms.describe_fault_tolerance()}"
     if record is not None:

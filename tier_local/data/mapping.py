@@ -68,6 +68,10 @@ class SiteMapping:
         """Read the text of a file."""
         return cls.load(_parse_toml(text, "the mapping"))
 
+    def to_tables(self) -> dict[str, Any]:
+        """Return the tables from which `load` builds this mapping."""
+        return {role: each.model_dump(mode="json", exclude_unset=True) for role, each in self.columns.items()}
+
     @property
     def rules(self) -> dict[str, ColumnMapping]:
         """The tables that do more than rename a column."""

@@ -107,6 +107,10 @@ async def _read_wheel(request: Request) -> bytes:
 
 WheelBody = Annotated[bytes, Depends(_read_wheel)]
 OfferDep = Annotated[TaskSpec, Depends(_find_offer)]
+MappingQuery = Annotated[
+    str, Query(description="The text of a mapping file, in TOML.", examples=['age.name = "ALTER"'])
+]
+OwnModel = Literal["personalized", "shared", "alone"]
 LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 
 
@@ -282,9 +286,7 @@ async def upload_dataset(
     column: Annotated[
         list[str] | None, Query(description="Assigns a column, as ROLE=NAME.", examples=[["prompt=Question"]])
     ] = None,
-    mapping: Annotated[
-        str, Query(description="The text of a mapping file, in TOML.", examples=['age.name = "ALTER"'])
-    ] = "",
+    mapping: MappingQuery = "",
     register: Annotated[bool, Query(description="Replace the records of the task's data set.")] = False,
     one_row_per_person: Annotated[
         bool,
@@ -340,12 +342,31 @@ def get_comparison(digest: DigestPath, hospital: HospitalDep) -> Evaluation:
     return hospital.read_comparison(digest)
 
 
+@policy.post("/v1/tasks/{digest}/recalibration", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+async def recalibrate_model(
+    digest: DigestPath,
+    hospital: HospitalDep,
+    context: ContextDep,
+    adapter: OwnModel = "personalized",
+    mapping: MappingQuery = "",
+) -> Job:
+    """Fit the risks of one of the hospital's own models to the records in the body. Nothing is sent.
+
+    Use patients who neither train nor test the model. The latest export is deleted, so export again.
+    """
+    await run_in_threadpool(hospital.find_results, digest)
+    own = SiteMapping.parse(mapping)
+    return await _start_upload_job(
+        context, lambda file: partial(hospital.recalibrate_model, digest, adapter, file, own)
+    )
+
+
 @policy.post("/v1/tasks/{digest}/export", status_code=HTTPStatus.ACCEPTED)
 def export_model(
     digest: DigestPath,
     hospital: HospitalDep,
     context: ContextDep,
-    adapter: Literal["personalized", "shared", "alone"] = "personalized",
+    adapter: OwnModel = "personalized",
     merged: Annotated[bool, Query(description="Merge the adapter into the base model.")] = False,
 ) -> Job:
     """Export one of the hospital's own models for PEFT, Transformers or ONNX."""

@@ -545,6 +545,23 @@ class Hospital:
         """Return the result of a task's last `personalize`."""
         return Evaluation.model_validate_json((self.find_results(digest) / COMPARISON_FILE).read_bytes())
 
+    def recalibrate_model(
+        self, digest: str, adapter: str, file: Path, mapping: SiteMapping, progress: Callable[[str], None]
+    ) -> Mapping[str, Any]:
+        """Fit the risks of one of the hospital's own models to a file with outcomes, for later exports."""
+        from tier_local.run import Run
+
+        run = Run.load(self.find_results(digest), self.settings.model_cache)
+        self._require_plugin(run.spec)
+        progress(f"recalibrating {adapter}")
+        try:
+            fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
+        except PluginError:
+            # Its message may quote a record, and any role can read a job's error.
+            raise PluginError("the plugin failed; `collegium hospital recalibrate` shows why") from None
+        (run.folder / EXPORT_FILE).unlink(missing_ok=True)
+        return {"calibration": fitted}
+
     def export_model(
         self, digest: str, adapter: str, progress: Callable[[str], None], *, merged: bool
     ) -> None:
@@ -767,7 +784,10 @@ class Hospital:
         if hashes or choices.one_row_per_person:
             # If visits passed for people, ε would hold per visit, and an opt-out would find only one.
             require_known_patients(checked.layouts, one_row_per_person=not hashes)
-        split, files = split_lines(checked, hashes, is_private=bool(spec.privacy))
+        validates_only = self.read_policy().validates_only(spec.digest)
+        split, files = split_lines(
+            checked, hashes, is_private=bool(spec.privacy), validates_only=validates_only
+        )
         with dataset.registering(
             spec,
             hash_record_lines(files),

@@ -155,17 +155,19 @@ def _summarize(network: Network, job: Job, result: JobResult) -> RoundReport:
 
 
 def validate(
-    network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None
+    network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None, min_sites: int = 1
 ) -> NetworkValidation:
     """Evaluate the job's parent on the test patients of every site, also of those that only validate.
 
-    A site that refuses, fails or does not reply is counted as absent, unless all do. Arguments and errors
-    are those of `run_job`.
+    A site that refuses, fails or does not reply is counted as absent. Unless `min_sites` accept the job, it
+    fails before any spends its budget. The other arguments and the errors are those of `run_job`.
     """
     if not job.spec.can_validate:
         raise InvalidInputError("the task's budget pays for no validation: privacy.max_validations is 0")
+    if min_sites > len(network.sites):
+        raise InvalidInputError(f"this needs {min_sites} hospitals, but the network has {len(network.sites)}")
     # No round follows, so the sites' processes need not stay.
-    overrides = {"min_sites": 1, "reply_timeout_seconds": math.inf, "standing_job_timeout_seconds": 1}
+    overrides = {"min_sites": min_sites, "reply_timeout_seconds": math.inf, "standing_job_timeout_seconds": 1}
     validation = run_job(network.model_copy(update=overrides), job, files, out, runner).outcome.validation
     expected = job.spec.digest, job.parent_digest
     if validation is None or (validation.task_digest, validation.model_digest) != expected:

@@ -178,6 +178,16 @@ def _select_data_folders(hospital: HospitalSettings, spec: TaskSpec | None) -> l
     return list(hospital.find_datasets().values()) or [hospital.data_folder]
 
 
+def _validates_only(hospital: HospitalSettings, folder: Path) -> bool:
+    """Return whether a data set has approved tasks, none of which trains or votes."""
+    try:
+        policy, folders = read_policy(hospital.policy_file), hospital.find_datasets()
+    except PolicyRefusalError:  # The check of the policy reports it.
+        return False
+    tasks = [digest for digest, grant in policy.grants.items() if folders.get(grant.dataset) == folder]
+    return bool(tasks) and all(map(policy.validates_only, tasks))
+
+
 def _check_records(
     hospital: HospitalSettings, folder: Path, settings_file: Path, *, is_needed: bool
 ) -> Iterator[Check]:
@@ -192,6 +202,9 @@ def _check_records(
         yield note("records", f"none yet; once there is a task, {remedy}")
         return
     permit = SitePolicy(hospital.site_file()).admit(Inventory(folder))
+    if _validates_only(hospital, folder) and (records := sum(1 for _ in permit.read_all())):
+        yield ok("records for validation", f"{records} in {folder}")
+        return
     for use, name in (("training", TRAINING_FILE), ("voting", HELDOUT_FILE)):
         try:
             yield ok(f"records for {use}", f"{permit.count(name)} in {folder / name}")

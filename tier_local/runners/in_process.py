@@ -37,9 +37,9 @@ from tier_local.server.workflow import run_workflow
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy.approval import DEFAULT_USES
+from tier_local.site.policy.schema import VALIDATION_USES
 from tier_local.site.settings import SITE_LOG_FILE, SiteFile
 from tier_local.site.simulated import (
-    VALIDATION_USES,
     ApprovalOptions,
     create_simulated_hospital,
     find_opt_ins,

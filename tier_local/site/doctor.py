@@ -9,7 +9,7 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from collegium.system.checks import Check, failed, note, ok
@@ -54,7 +54,11 @@ def check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
 
 def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     jobs: dict[JobKind, TrialJob] = {}
-    for kind, work in JOB_KIND_LABELS.items():
+    labels = JOB_KIND_LABELS
+    with suppress(PolicyRefusalError):  # Admission reports an unusable policy.
+        if read_policy(site.policy_file).validates_only(spec.digest):
+            labels = {"validate": "validation"}
+    for kind, work in labels.items():
         try:
             select_workers(site, spec, kind)
             permit = SitePolicy(site).admit(LocalWork("rehearse", spec, kind))

@@ -486,7 +486,8 @@ class LocalPermit(TaskPermit):
 
     def rehearse(self, kind: AnyKind) -> Dataset:
         """Return the job's records if they are enough. Raises `InvalidInputError` if one does not fit."""
-        dataset = self._store.read(kind, RecordCache(), self.check, self._scope.use)
+        read, use = partial(self._store.read, kind, RecordCache(), self.check), self._scope.use
+        dataset = self._store.select(read).test if use == "validate" else read(use)
         policy = self.read_policy()
         _measure(self._scope, policy, len(dataset.records)).require_records(policy)
         return dataset

@@ -34,6 +34,7 @@ Dataset = EncodedDataset[AnyExample]
 Part = JobKind | Literal["test"]
 """A part of a data set: that for a kind of job, or the test records."""
 _FILES = {"evaluate": HELDOUT_FILE, "test": TEST_FILE}
+_JOBS_ON_ALL_PARTS = ("statistics", "validate")
 _MAX_LOGGED_REASONS = 3
 
 
@@ -121,14 +122,14 @@ class RecordStore:
         self._scope, self._site = scope, scope.site
 
     def count_lines(self) -> int:
-        """Count the lines of the job's file. None is parsed, so a task cannot influence the number."""
-        lines = count_lines(self._get_file(self._scope.use))
+        """Count the lines of the job's files. None is parsed, so a task cannot influence the number."""
+        lines = sum(map(count_lines, self._list_files()))
         self._scope.has_opened_records = True
         return lines
 
     def names_patients(self) -> bool:
-        """Return whether the job's file was registered with a patient column."""
-        return names_patients(self._get_file(self._scope.use))
+        """Return whether the job's files were registered with a patient column."""
+        return any(map(names_patients, self._list_files()))
 
     def hash_permissions(self) -> str:
         """Return a digest of the hospital's current policy and of the withdrawals of consent."""
@@ -153,11 +154,11 @@ class RecordStore:
             PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
         """
         scope, file = self._scope, self._get_file(use)
-        is_covered = scope.purpose == "personalize" or scope.use in (use, "statistics", "validate")
+        is_covered = scope.purpose == "personalize" or scope.use in (use, *_JOBS_ON_ALL_PARTS)
         if not (scope.is_admitted and is_covered):
             raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
         scope.require_policy()
-        if use == "test" and not file.exists():
+        if self._lacks(use):
             return ()
         records, privacy = read_records(file, scope.spec.data, on_unusable), scope.spec.privacy
         scope.has_opened_records = True
@@ -185,7 +186,7 @@ class RecordStore:
         on_unusable = None if strict else reasons.append
         # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
         records = self.read_raw(use, on_unusable)
-        if use == "test" and not file.exists():
+        if self._lacks(use):
             return EncodedDataset([], [], [], 0)
         if strict and not records:
             # The encoder would misreport an empty list as records that are too long.
@@ -259,9 +260,20 @@ class RecordStore:
 
     def _validates_only(self) -> bool:
         digest = self._scope.spec.digest
-        uses = set(self._scope.require_policy().grants[digest].uses)
+        policy = self._scope.require_policy()
         with self._scope.lock_log() as (log, _):
-            return uses == {"statistics"} and not count_task_steps(log.rows, digest)
+            return policy.validates_only(digest) and not count_task_steps(log.rows, digest)
+
+    def _list_files(self) -> list[Path]:
+        use = self._scope.use
+        parts: Sequence[Part] = ("train", "evaluate", "test") if use in _JOBS_ON_ALL_PARTS else (use,)
+        return [self._get_file(each) for each in parts if not self._lacks(each)]
+
+    def _lacks(self, part: Part) -> bool:
+        """Return whether a part is absent, and the job can do without it."""
+        if not (file := self._get_file(part)).exists():
+            return part == "test"
+        return self._scope.use in _JOBS_ON_ALL_PARTS and not file.stat().st_size
 
     def _get_file(self, use: Part) -> Path:
         return self._site.data_folder / _FILES.get(use, TRAINING_FILE)

@@ -31,6 +31,7 @@ from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.description import summarize_grant
 from tier_local.site.policy.schema import (
     ROOT_DATASET,
+    VALIDATION_USES,
     Dataset,
     Policy,
     find_privacy_gap,
@@ -54,8 +55,6 @@ class ApprovalOptions:
 
 
 DEFAULT_APPROVAL = ApprovalOptions()
-VALIDATION_USES: tuple[GrantedUse, ...] = ("statistics",)
-"""The uses that a hospital grants if it only validates."""
 
 
 def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:

@@ -88,7 +88,7 @@ def compute_statistics(
         "unusable": count(excluded.unusable),
     }
     return _count_cells(bins, strata, binned, count).model_copy(
-        update={"patients": patients, "excluded": left_out}
+        update={"patients": patients, "excluded": left_out, "max_rounding_error": min_cell_size - 1}
     )
 
 

@@ -352,17 +352,26 @@ def preview_record(kind: AnyKind, checked: CheckResult, number: int | None = Non
 
 
 def write_split(
-    checked: CheckResult, folder: Path, patient_hashes: Sequence[bytes] = (), *, is_private: bool = False
+    checked: CheckResult,
+    folder: Path,
+    patient_hashes: Sequence[bytes] = (),
+    *,
+    is_private: bool = False,
+    validates_only: bool = False,
 ) -> Split:
     """Write the files of `split_lines` into a folder. Raises as that and `write_lines` do."""
-    split, files = split_lines(checked, patient_hashes, is_private=is_private)
+    split, files = split_lines(checked, patient_hashes, is_private=is_private, validates_only=validates_only)
     write_lines(folder, files)
     checked.count_excluded().write(folder)
     return split
 
 
 def split_lines(
-    checked: CheckResult, patient_hashes: Sequence[bytes] = (), *, is_private: bool = False
+    checked: CheckResult,
+    patient_hashes: Sequence[bytes] = (),
+    *,
+    is_private: bool = False,
+    validates_only: bool = False,
 ) -> tuple[Split, dict[str, list[bytes]]]:
     """Assign about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
 
@@ -373,6 +382,7 @@ def split_lines(
         patient_hashes: The keyed hash of each record's patient. Without them, the files name no patient.
         is_private: Split by hashes alone, as differential privacy needs, without regard to rare strata and
             near-duplicates.
+        validates_only: Allow empty parts, because a hospital that only validates tests on all three.
 
     Raises:
         InvalidInputError: The training or the held-out set would be empty.
@@ -393,15 +403,17 @@ def split_lines(
     else:
         split = split_records(texts, strata_N)
     is_held_out = split.is_held_out
-    if (is_held_out | split.is_test).all() or not is_held_out.any():
+    if not validates_only and ((is_held_out | split.is_test).all() or not is_held_out.any()):
         if is_private:
-            raise InvalidInputError("cannot hold out a tenth of so few patients or records")
-        if checked.patients:
-            raise InvalidInputError("cannot hold out any records: no stratum has two patients")
-        raise InvalidInputError(
-            "cannot hold out any records: no stratum has two usable records that are not near-duplicates; "
-            "move text that all records share to the start of the prompt, or into a system message"
-        )
+            problem = "a tenth of so few patients or records"
+        elif checked.patients:
+            problem = "any records: no stratum has two patients"
+        else:
+            problem = (
+                "any records: no stratum has two usable records that are not near-duplicates; "
+                "move text that all records share to the start of the prompt, or into a system message"
+            )
+        raise InvalidInputError(f"cannot hold out {problem}. Such a hospital can still join only to validate")
     lines = map(_add_patient, checked.lines, patient_hashes) if patient_hashes else checked.lines
     files: dict[str, list[bytes]] = {TRAINING_FILE: [], HELDOUT_FILE: [], TEST_FILE: []}
     for line, is_out, is_test in zip(lines, is_held_out, split.is_test, strict=True):

@@ -75,6 +75,8 @@ def _strata_lines(strata: Sequence[Mapping[str, Any]], min_records: int) -> list
         if stratum["records"] < min_records:
             line += f"; ignored unless the whole network has at least {min_records}"
         lines.append(line)
+    if any(all(each.get(part) == 0 for each in strata) for part in ("training", "heldout")):
+        lines.append("warning: these records are too few to train and vote; they can only validate")
     return lines
 
 

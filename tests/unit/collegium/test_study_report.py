@@ -8,6 +8,7 @@ import pytest
 
 from collegium.study.plots import MAX_FOREST_ROWS, Axis, CurvePlots, Forest, ForestColumn
 from collegium.study.report import Study
+from contracts.api.statistics import DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.estimates import Estimate
 from contracts.validation.results import Validation
@@ -15,10 +16,16 @@ from contracts.validation.statistics import CohortStatistics, MetricSums, RiskBi
 from tests.support.orchestrator_rig import task_spec
 from tests.support.task_specs import changed, to_tabular
 from tests.support.validation_reports import COHORT, build_report
+from tier_local.data.records import Record
+from tier_local.site import statistics as site_statistics
+from tier_local.site.records import Excluded
 
 SPEC = to_tabular(task_spec())
 REPORT = build_report(SPEC.digest, "0x" + "ab" * 32, bias=1.5)
 MAX_COUNT = (1 << 40) - 1
+NOISE = dict.fromkeys(("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"), 2.0)
+LIMITS = dict.fromkeys(("max_steps", "max_votes", "max_statistics"), 10)
+PRIVACY = DifferentialPrivacy(unit="patient", epsilon=8, delta=1e-5, sample_rate=0.1, **NOISE, **LIMITS)
 
 
 def test_the_report_has_every_item_result_and_digest() -> None:
@@ -35,16 +42,33 @@ def test_the_report_has_every_item_result_and_digest() -> None:
 
 
 def test_a_private_task_states_its_epsilon() -> None:
-    noise = dict.fromkeys(("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"), 2.0)
-    limits = dict.fromkeys(("max_steps", "max_votes", "max_statistics"), 10)
-    privacy = DifferentialPrivacy(unit="patient", epsilon=8, delta=1e-5, sample_rate=0.1, **noise, **limits)
-    spec = SPEC.model_copy(update={"privacy": privacy})
+    spec = SPEC.model_copy(update={"privacy": PRIVACY})
     html = Study(spec, Validation.combine({"north": REPORT}), epsilon_spent={"north": 7.25}).render()
     for text in ("ε = 8", "7.25 in north"):
         assert text in html
     cohort = REPORT.cohort.model_copy(update={"records": 6000, "excluded": {"rejected": 500, "withdrawn": 3}})
     html = Study(spec, Validation.combine({"north": REPORT.model_copy(update={"cohort": cohort})})).render()
     assert "6,500 patients" in html, "three withdrawals could be noise alone"
+
+
+@pytest.mark.parametrize("has_noise", [False, True])
+@pytest.mark.parametrize("rare", [[5, *[4] * 19], [5, *[0] * 19], [20] * 20])
+def test_the_range_of_a_rare_value_has_its_true_count(
+    rare: list[int], has_noise: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rng, sites = random.Random(0), []
+    monkeypatch.setattr(site_statistics, "sample_gaussian", lambda _, std: [rng.gauss(0, std)])
+    count = site_statistics.compute_private_statistics if has_noise else site_statistics.compute_statistics
+    for own in rare:
+        records = [Record((), int(at < own), b"%d" % at) for at in range(53)]
+        binned = [site_statistics.BinnedRecord(each, False, {}) for each in records]
+        sites.append(count({}, ["common", "rare"], binned, Excluded(), PRIVACY if has_noise else 5))
+    report = REPORT.model_copy(update={"cohort": DatasetStatistics.total(sites)})
+    spec = SPEC.model_copy(update={"privacy": PRIVACY if has_noise else None})
+    row = re.search(r">rare</th>(.*?)</tr>", Study(spec, Validation.combine({"north": report})).render())[1]
+    low, high, min_percent, max_percent = map(float, re.findall(r"[\d.]+", row))
+    assert low <= sum(rare) <= high <= low + 120
+    assert min_percent <= round(100 * sum(rare) / (20 * 53), 1) <= max_percent
 
 
 def test_all_text_is_escaped() -> None:

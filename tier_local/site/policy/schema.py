@@ -54,6 +54,8 @@ Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday"
 _DAYS: tuple[Day, ...] = get_args(Day)
 Fingerprint = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 DatasetName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_\-]{0,63}$")]
+VALIDATION_USES: tuple[GrantedUse, ...] = ("statistics",)
+"""The uses that a hospital grants if it only validates."""
 ROOT_DATASET = "default"
 """Names the records in the data folder itself. Like any other name, it is never implied."""
 
@@ -239,6 +241,10 @@ class Policy(_PolicyModel):
         """
         omitted = {"grants", "datasets", "plugins", "peers"}
         return sha256_digest(rfc8785.dumps(self.model_dump(mode="json", by_alias=True, exclude=omitted)))
+
+    def validates_only(self, task_digest: str) -> bool:
+        """Return whether a task is approved, but neither for training nor for votes."""
+        return task_digest in self.grants and set(self.grants[task_digest].uses) == set(VALIDATION_USES)
 
     def approves(self, task_digest: str) -> bool:
         """Return whether the task with this spec digest has a grant, even an expired one."""

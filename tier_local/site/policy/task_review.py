@@ -90,7 +90,11 @@ def describe_task(spec: TaskSpec) -> list[str]:
                 f" in up to {len(get_strata(data))} strata and a pool" if data.loss_weights == "equal" else ""
             ),
         ),
-        ("Statistics", "rounded counts by label and feature, for the hub, if you grant that use"),
+        (
+            "Statistics",
+            f"{'noisy' if spec.privacy else 'rounded'} counts by label and feature, for the hub, "
+            "if you grant that use",
+        ),
         (
             "Validation",
             "with the same use: a model's results on groups of your test and held-out patients, or of all "

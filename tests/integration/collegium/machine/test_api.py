@@ -51,6 +51,7 @@ def client(file: Path) -> TestClient:
                 "change_policy",
                 "waive_privacy",
                 "personalize_model",
+                "recalibrate_model",
                 "export_model",
                 "download_export",
             },

@@ -253,7 +253,7 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
     for each, summaries, text in (
         (None, ["model-validated", "model-better", "model-risks"], "rural"),
         (coin, ["model-validated", "model-not-better", "model-risks"], "AUROC 0.500"),
-        (rare, ["model-too-few"], "collegium node validate 1"),
+        (rare, ["model-too-few"], "collegium node validate 1 --repeat"),
         (sum_metrics(90, loss_nats=1.5, chrf=0.4), ["model-validated"], "chrF 0.400"),
         (sum_metrics(90, c_index=0.7, oe_ratio=0), ["model-validated"], "C-index 0.700"),
         (sum_metrics(90, mse=144), ["model-validated"], "RMSE 12.000"),

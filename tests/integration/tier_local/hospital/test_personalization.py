@@ -192,7 +192,7 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
     assert not folder.stat().st_mode & 0o077
 
 
-def test_the_api_personalizes_compares_and_exports(
+def test_the_api_personalizes_compares_exports_and_recalibrates(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start(
@@ -222,6 +222,15 @@ def test_the_api_personalizes_compares_and_exports(
     own = collegium.Run.load(site.hospital.find_results(task.spec.digest))
     (predicted,) = own.predict(rows := [{"age": 70, "lactate": 2, "ward": "icu"}])
     assert predicted["probability_yes"] == pytest.approx(run_onnx(model, rows)[0, 1], abs=1e-5)
+
+    sicker = [row | {"label": "ja" if at % 10 else "no"} for at, row in enumerate(make_table(200, seed=1))]
+    body, query = (
+        write_rows(site.home / "upload", sicker).read_bytes(),
+        {"mapping": 'label.values.ja = "yes"'},
+    )
+    client.post(f"{path}/recalibration", params=query, content=body).raise_for_status()
+    assert own.predict(rows)[0]["probability_yes"] > 0.7 > predicted["probability_yes"]
+    assert client.get(f"{path}/export").status_code == 404
 
 
 @pytest.mark.parametrize("case", ["choices", "chat", "token-classification", "forecasting"])

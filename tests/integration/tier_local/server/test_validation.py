@@ -1,19 +1,27 @@
 """Federated validation under the hospitals' policies, from a site's reply to a simulation's result."""
 
+from itertools import compress
 from pathlib import Path
 
 import pytest
 from sklearn.metrics import roc_auc_score
 
 import collegium
+from collegium.system.checks import all_pass
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tier_local.data.rejected import RejectedCounts
+from tier_local.data.split import split_independently
+from tier_local.errors import SiteRefusalError
 from tier_local.kinds import load_kind
+from tier_local.network import Network
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.rules import Rule
+from tier_local.runners import commands
+from tier_local.runners.hospital_checks import _check_records
+from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
 from tier_local.tasks.check import check_data
 
@@ -23,6 +31,11 @@ ROWS = make_table(400)
 @pytest.fixture(scope="module")
 def table(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
     return DraftedTask(tmp_path_factory.mktemp("table"), "tabular-classification", ROWS)
+
+
+@pytest.fixture(scope="module")
+def private(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    return DraftedTask(tmp_path_factory.mktemp("private"), "tabular-classification", ROWS, ["--private"])
 
 
 def count_tested(site: Site, task: DraftedTask) -> int:
@@ -84,9 +97,31 @@ def test_copies_of_a_rejected_row_are_one_unit_of_privacy(table: DraftedTask) ->
 
 
 @pytest.mark.slow
-def test_a_private_task_pays_for_two_validations(tmp_path: Path) -> None:
-    task = DraftedTask(tmp_path / "task", "tabular-classification", ROWS, ["--private"])
-    (site := Site(tmp_path / "site")).join(task)
+@pytest.mark.parametrize("part", ["is_held_out", "is_test"])
+def test_a_hospital_too_small_to_split_validates_on_all_its_patients(
+    private: DraftedTask, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_local.site.validation._add_noise", lambda value, _: value)
+    split = split_independently(check_data(load_kind(private.spec.data, None), ROWS).patients)
+    rows = list(compress(ROWS, getattr(split, part)))[:7]
+    site, file = Site(tmp_path / "site"), write_rows(tmp_path / "rows.jsonl", rows)
+    command = "dataset", file, "--spec", private.file, "--dataset=default", "--register"
+    site.run(*command, exit_code=2)
+    grant(site, private, "statistics")
+    site.run(*command)
+    assert count_tested(site, private) == 7
+    decode_success(site.request(private, "statistics"))
+    settings = site.hospital.settings
+    checks = [
+        *_check_records(settings, settings.data_folder, site.hospital.file, is_needed=True),
+        *check_task(settings.site_file(), private.spec),
+    ]
+    assert all_pass(checks), checks
+
+
+@pytest.mark.slow
+def test_a_private_task_pays_for_two_validations(private: DraftedTask, tmp_path: Path) -> None:
+    (site := Site(tmp_path / "site")).join(task := private)
     first, second = (decode_success(site.request(task, "validate")).statistics for _ in range(2))
     assert first.test.risks != second.test.risks
     assert 0 < first.test.noise_variance < first.heldout.noise_variance
@@ -110,6 +145,18 @@ def test_a_hospital_is_named_only_if_that_exposes_no_other(tmp_path: Path) -> No
     network.permit("hospital-1", grants={})
     report = network.validate(network.initial)
     assert (report.statistics.sites, report.cohort.sites, report.absent_sites) == (2, 2, {"refused": 1})
+
+
+def test_a_repeat_releases_nothing_until_the_absent_hospital_is_back(tmp_path: Path) -> None:
+    network = SimulatedNetwork(tmp_path, [ROWS[:20]] * 2)
+    job = commands.describe_job("validate", network.spec, network.initial)
+    arguments = Network.read(network.file), *job, tmp_path / "out"
+    network.permit("hospital-2", grants={})
+    with pytest.raises(SiteRefusalError):
+        commands.validate(*arguments, min_sites=2)
+    assert not network.list_egress("hospital-1", "validation")
+    network.permit()
+    assert commands.validate(*arguments, min_sites=2).statistics.sites == 2
 
 
 @pytest.mark.usefixtures("no_memory_limit")
@@ -138,8 +185,8 @@ def test_a_simulation_validates_at_training_and_external_hospitals(tmp_path: Pat
 
 
 @pytest.mark.usefixtures("no_memory_limit")
-def test_the_file_of_one_external_hospital_needs_no_site_column(tmp_path: Path) -> None:
+def test_the_file_of_one_external_hospital_needs_no_site_column_and_no_split(tmp_path: Path) -> None:
     rows = [row | {"site": ("north", "south")[at % 2]} for at, row in enumerate(ROWS)]
     task = collegium.draft(rows, kind="tabular-classification", private=False, rounds=1, model_cache=tmp_path)
-    run = collegium.simulate(task, rows, external=make_table(60, seed=1), out=tmp_path / "run")
+    run = collegium.simulate(task, rows, external=make_table(60, seed=1)[:1], out=tmp_path / "run")
     assert run.validation.networks.keys() == {"north", "south", "external"}

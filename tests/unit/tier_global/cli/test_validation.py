@@ -9,7 +9,7 @@ import pytest
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.terms import DAY_S
-from contracts.validation.statistics import CohortStatistics, NetworkValidation, ValidationStatistics
+from tests.support.validation_reports import build_report
 from tier_global.cli import validation
 from tier_global.errors import InnerJobError
 
@@ -37,27 +37,26 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     assert [each.args[0] for each in validate.call_args_list] == [1, 2, 3, 1]
 
 
-def test_a_report_survives_the_hubs_outage_and_a_smaller_repeat(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("is_private", "min_sites"), [(False, 3), (True, 4)])
+def test_a_report_survives_the_hubs_outage_and_a_failed_repeat(
+    is_private: bool, min_sites: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, smaller, larger = reports = [
-        NetworkValidation(
-            task_digest=ZERO_DIGEST,
-            model_digest=ZERO_DIGEST,
-            statistics=ValidationStatistics(sites=sites, test=CohortStatistics()),
-        )
-        for sites in (2, 1, 3)
-    ]
+    first = build_report(ZERO_DIGEST, ZERO_DIGEST)
+    complete = first.model_copy(update={"absent_sites": {}})
+    replies = [first, InnerJobError("too few"), complete.model_copy(update={"cohort": None})]
+    backend = Mock(validate=Mock(side_effect=replies))
     hub = Mock(report_validation=Mock(side_effect=[ConnectionError, None, None]))
-    monkeypatch.setattr(validation, "_run_job", Mock(side_effect=reports))
-    monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: build_task()))
-    monkeypatch.setattr(validation, "build_hub_transport", Mock())
+    task = Mock(parent_digest="trained", terms=Mock(committing_s=1))
+    for name in ("build_hub_transport", "connect_hub", "verify_model", "Job"):
+        monkeypatch.setattr(validation, name, Mock())
+    monkeypatch.setattr(validation.RoundFiles, "spec", lambda *_: Mock(privacy=is_private))
+    monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: task))
     monkeypatch.setattr(validation, "Client", Mock(return_value=nullcontext(hub)))
-    arguments = Mock(state_folder=tmp_path), Mock(), 1, str
+    arguments = Mock(state_folder=tmp_path), backend, 1, str
     with pytest.raises(ConnectionError):
         validation.report_validation(*arguments)
     with pytest.raises(InnerJobError):
         validation.report_validation(*arguments, repeat=True)
     assert validation.report_validation(*arguments) == first
-    assert validation.report_validation(*arguments, repeat=True) == larger
-    assert smaller not in [each.args[2] for each in hub.report_validation.call_args_list]
+    assert validation.report_validation(*arguments, repeat=True) == complete
+    assert [each.args[-1] for each in backend.validate.call_args_list] == [1, min_sites, min_sites]
