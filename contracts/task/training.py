@@ -90,6 +90,7 @@ class Training(SpecModel):
             and the network's server runs the optimiser, whose state lasts for the round. All sites then take
             the steps of a site of average size. Each hospital's policy must allow this.
         site_weights: Whether a network weights the sites by their capped number of examples, or equally.
+        adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
     """
 
     trainer: TrainerName = BUILTIN_TRAINER
@@ -110,6 +111,7 @@ class Training(SpecModel):
     learning_rate: Annotated[float, Field(gt=0, le=1)]
     schedule: Schedule = Schedule()
     weight_decay: Annotated[float, Field(ge=0, le=1)] = 0.0
+    adam_epsilon: Annotated[float, Field(ge=1e-8, le=1)] = 1e-8
     max_grad_norm: Annotated[float, Field(gt=0, le=1000)] = 1.0
     gradient_checkpointing: bool = False
     seed: Annotated[int, Field(ge=0, lt=1 << 32)]

@@ -103,7 +103,9 @@ def build_optimizer(
 ) -> tuple[AdamW, LambdaLR]:
     """Create AdamW, and a scheduler that follows the inner round's learning rates."""
     training = context.spec.training
-    optimizer = AdamW(parameters, lr=training.learning_rate, weight_decay=training.weight_decay)
+    optimizer = AdamW(
+        parameters, lr=training.learning_rate, eps=training.adam_epsilon, weight_decay=training.weight_decay
+    )
     # The scheduler also advances after the last step.
     rates = [*context.learning_rates, 0.0]
     scheduler = LambdaLR(optimizer, lambda step: rates[step] / training.learning_rate)

@@ -108,6 +108,7 @@ class DraftDefaults:
         use_lora: Whether to adapt the base model with LoRA instead of training all weights.
         private_learning_rate: Replaces `learning_rate` in a private task without a base model.
         private_options: The default `data.options` of such a task. Every weight adds noise.
+        adam_epsilon: AdamW's ε, except in such a task. None keeps the default of a task spec.
     """
 
     inputs: tuple[str, ...] | None = None
@@ -118,6 +119,7 @@ class DraftDefaults:
     use_lora: bool = False
     private_learning_rate: float = 0.015
     private_options: Fields = field(default_factory=dict)
+    adam_epsilon: float | None = None
 
 
 class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
@@ -502,14 +504,14 @@ class Trial(BaseModel):
     Attributes:
         options: The task's `data.options`.
         method: The adapter's method.
-        training: The task's learning rate, epochs and batch size.
+        training: The optimizer's settings, the epochs and the batch size.
         baseline_nats: The loss of a naive prediction.
         rejected: The number of unusable records, by reason.
     """
 
     options: dict[str, Any]
     method: Literal["lora", "full"]
-    training: dict[Literal["learning_rate", "epochs", "batch_size"], int | FiniteFloat]
+    training: dict[Literal["learning_rate", "adam_epsilon", "epochs", "batch_size"], int | FiniteFloat]
     baseline_nats: FiniteFloat = 0
     rejected: dict[str, int] = {}
 
@@ -584,6 +586,8 @@ class Drafter:
             method="lora" if defaults.use_lora else "full",
             training={"learning_rate": rate, "epochs": defaults.epochs, "batch_size": defaults.batch_size},
         )
+        if defaults.adam_epsilon is not None and not is_private_scratch:
+            trial.training["adam_epsilon"] = defaults.adam_epsilon
         with as_invalid_input(ProtocolError):
             trial.baseline_nats = kind._try_sample(Draft.parse(trial.apply(settings)), rows, rejected)
         trial.rejected = rejected

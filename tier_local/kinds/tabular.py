@@ -62,8 +62,8 @@ from tier_local.training.task_model import Scores
 
 _MIN_NUMBERS = 0.9
 """Fraction of a numeric column's values that must be numbers."""
-_MIN_RISK_RATE = 1e-3
-"""The drafted learning rate for rare outcomes."""
+_RARE_SHARE = 0.2
+_HIDDEN_SIZE = 32
 
 
 class Categories(SpecModel):
@@ -75,7 +75,7 @@ class Categories(SpecModel):
 class TabularOptions(SpecModel):
     """The scale of each numeric input, and the model's hidden layers."""
 
-    hidden_sizes: HiddenSizes = (32,)
+    hidden_sizes: HiddenSizes = (_HIDDEN_SIZE,)
     features: dict[str, Scale] = Field(default={})
 
     @field_validator("features", mode="before")
@@ -282,15 +282,21 @@ class TabularClassification(Tabular[ClassificationOptions], Classifier[Classific
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         super().__init__(data, model_folder)
-        if len(shares := get_label_shares(data) or ()) == 2:
-            # A record's information is the outcome's variance, but Adam's steps do not shrink with it.
-            rate = round(4 * math.prod(shares) * self.defaults.learning_rate, 4)
-            self.defaults = replace(self.defaults, learning_rate=max(rate, _MIN_RISK_RATE))
+        if self.options.start_at_prevalence and not self.options.hidden_sizes:
+            # Plain Adam moves the weight of a rare category as far as that of a common one. Steps in
+            # proportion to the gradient shrink weak effects, as a ridge penalty would (arXiv:1810.10082).
+            self.defaults = replace(self.defaults, learning_rate=0.015, adam_epsilon=0.1)
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
-        """Also start a risk at the prevalence. Otherwise every weight would first serve as an intercept."""
-        return {**super().calibrate(data, rows, model_folder), "start_at_prevalence": predicts_risk(data)}
+        """Also choose logistic regression for a rare outcome with fewer events than an MLP has weights."""
+        options, shares = super().calibrate(data, rows, model_folder), get_label_shares(data)
+        if shares is None or not predicts_risk(data) or min(shares) >= _RARE_SHARE:
+            return options
+        has_enough_events = min(shares) * len(rows) >= _HIDDEN_SIZE * len(data.inputs)
+        if data.options.get("hidden_sizes", has_enough_events):
+            return options
+        return {**options, "hidden_sizes": [], "start_at_prevalence": True}
 
     def parse(self, fields: Fields) -> tuple[list[float], int]:
         """Return one number for each input column, and the label's index."""

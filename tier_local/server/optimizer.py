@@ -17,14 +17,14 @@ from contracts.adapter.slices import iter_named_slices
 from contracts.task import TaskSpec
 
 # PyTorch's defaults, which the sites use in tasks without gradient averaging.
-_BETA_1, _BETA_2, _ADAM_EPSILON, _CLIP_EPSILON = 0.9, 0.999, 1e-8, 1e-6
+_BETA_1, _BETA_2, _CLIP_EPSILON = 0.9, 0.999, 1e-6
 
 
 class ServerAdamW:
     """AdamW (arXiv:1711.05101) with gradient clipping, on the weighted mean of the sites' gradients.
 
     Args:
-        spec: The task, which sets the tensors, the weight decay and the maximum gradient norm.
+        spec: The task, which sets the tensors and the optimizer's settings.
         moments_file: An empty temporary file for the optimizer state, which takes 8 bytes per adapter value.
     """
 
@@ -59,7 +59,7 @@ class ServerAdamW:
         self._file.seek(0)
         for (_, values), mean in zip(iter_named_slices(adapter), _iter_mean(gradients, weights), strict=True):
             first, second = self._update_moments((mean * clip).astype(np.float32))
-            change = step_size * first / (np.sqrt(second) / correction + _ADAM_EPSILON)
+            change = step_size * first / (np.sqrt(second) / correction + self._training.adam_epsilon)
             yield (values * decay - change).astype(values.dtype).tobytes()
 
     def _update_moments(self, gradient: NDArray[np.float32]) -> NDArray[np.float32]:

@@ -40,7 +40,7 @@ from tier_local.training.saved_adapter import SavedAdapter, find_adapter_file
 
 _COPIED_KEYS = ("hospital_size", "tolerance", "min_improvement", "adapter.trainable_token_indices")
 """The keys outside `data` that a kind derives from the data."""
-_PLUGIN_KEYS = ("training.learning_rate", "training.epochs", "training.batch_size")
+_PLUGIN_KEYS = ("training.learning_rate", "training.adam_epsilon", "training.epochs", "training.batch_size")
 """A plugin's kind chooses these after it has seen the data."""
 _SCRIPT_KEYS = ("adapter", "training.steps", "training.trainer_key_prefix")
 """These come from what a script did with the data."""

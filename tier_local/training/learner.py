@@ -385,7 +385,11 @@ class Learner:
         # After each restart, momentum would overweight the first steps' noise, which should average out.
         betas = (0.9 if self._spec.privacy is None else 0.0, 0.999)
         optimizer = torch.optim.AdamW(
-            parameters, lr=training.learning_rate, betas=betas, weight_decay=training.weight_decay
+            parameters,
+            lr=training.learning_rate,
+            betas=betas,
+            eps=training.adam_epsilon,
+            weight_decay=training.weight_decay,
         )
         if resume is not None:
             restore_optimizer(resume, self._adapter.parameters, optimizer)

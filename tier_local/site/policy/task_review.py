@@ -30,6 +30,7 @@ MIN_VOTE_EXAMPLES = 64
 MAX_RANK = 64
 MAX_VIRTUAL_TOKENS = 128
 MAX_EPSILON, MAX_DELTA = 10, 1e-5
+MAX_ADAM_EPSILON = 1e-6
 CLIP_NORM_RANGE = (0.01, 100.0)
 LEARNING_RATE_RANGE = (1e-6, 0.05)
 LORA_SCALE_RANGE = (0.1, 32.0)
@@ -211,6 +212,12 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
             "extreme_clipping",
             f"Gradients are clipped to {training.max_grad_norm:g}; 1 is usual. A tiny value lets the "
             "server turn an update back into gradients, and a huge one lets one record dominate.",
+        )
+    if training.adam_epsilon > MAX_ADAM_EPSILON:
+        yield Risk(
+            "large_adam_epsilon",
+            f"With an adam_epsilon of {training.adam_epsilon:g}, an update is close to a plain sum of "
+            "gradients. That is easier to trace back to records, above all if the model has hidden layers.",
         )
     # The server picks the round number, so it can stay in the first round, where warm-up keeps the rate low.
     first_round_rate = rate * min(1.0, steps / max(1, training.schedule.warmup_steps))

@@ -192,16 +192,32 @@ def test_the_check_finds_a_file_that_misreads_a_missing_code(
         run.export(tmp_path / "model")
 
 
-@pytest.mark.parametrize(("one_in", "learning_rate"), [(2, 0.003), (5, 0.0019), (20, 0.001)])
-def test_a_draft_starts_at_the_prevalence_and_learns_rare_outcomes_slowly(
-    tmp_path: Path, one_in: int, learning_rate: float
+def make_rare(patients: int, one_in: int) -> Rows:
+    return [row | {"label": "no" if at % one_in else "yes"} for at, row in enumerate(make_table(patients))]
+
+
+@pytest.mark.parametrize(
+    ("patients", "one_in", "options", "is_linear"),
+    [
+        (600, 10, {}, True),
+        (1500, 10, {}, False),
+        (150, 2, {}, False),
+        (600, 10, {"hidden_sizes": [8]}, False),
+        (1500, 10, {"hidden_sizes": []}, True),
+    ],
+)
+def test_few_events_of_a_rare_outcome_get_a_regularized_linear_model(
+    patients: int, one_in: int, options: dict[str, Any], is_linear: bool
 ) -> None:
-    rows = [row | {"label": "no" if at % one_in else "yes"} for at, row in enumerate(make_table(600))]
-    task = collegium.draft(rows, kind=TABLE, private=False)
-    run = collegium.Run.create(
-        tmp_path / "run", task.build(tmp_path / "task").spec, model_cache=tmp_path, columns=task.columns
-    )
+    spec = collegium.draft(make_rare(patients, one_in), kind=TABLE, private=False, options=options).spec
+
+    assert (not spec.data.options["hidden_sizes"]) == (spec.training.adam_epsilon > 1e-8) == is_linear
+
+
+def test_that_model_starts_at_the_prevalence(tmp_path: Path) -> None:
+    task = collegium.draft(rows := make_rare(600, 20), kind=TABLE, private=False)
+    spec = task.build(tmp_path / "task").spec
+    run = collegium.Run.create(tmp_path / "run", spec, model_cache=tmp_path, columns=task.columns)
     run.add_adapter("federated", next((tmp_path / "task").glob("*.safetensors")).read_bytes())
 
-    assert predict(run, rows[:5]) == pytest.approx(1 / one_in, rel=0.01)
-    assert task.spec.training.learning_rate == learning_rate
+    assert predict(run, rows[:5]) == pytest.approx(0.05, rel=0.01)

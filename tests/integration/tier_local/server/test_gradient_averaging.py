@@ -43,7 +43,12 @@ def test_result_matches_central_training_on_the_joined_batches(
     write_records(world.hospital(1) / "train.jsonl", 40, random.Random(1))
     schedule = {"shape": "cosine", "rounds": 2, "warmup_steps": 8}
     spec = with_training(
-        world, gradient_averaging=True, weight_decay=0.1, max_grad_norm=0.5, schedule=schedule
+        world,
+        gradient_averaging=True,
+        weight_decay=0.1,
+        adam_epsilon=1e-3,
+        max_grad_norm=0.5,
+        schedule=schedule,
     )
     network = WorldNetwork(world, spec)
     federated = network.train(2)

@@ -159,6 +159,7 @@ def test_defaults_are_frozen() -> None:
         "Training.schedule": Schedule(),
         "Training.trainer": "builtin",
         "Training.weight_decay": 0.0,
+        "Training.adam_epsilon": 1e-8,
     }
 
 

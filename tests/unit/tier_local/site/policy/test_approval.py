@@ -329,6 +329,7 @@ def test_impossible_round_number_is_rejected(hospital: HospitalSettings) -> None
         ({"training": TRAINING | {"learning_rate": 1e-12}}, ["extreme_learning_rate"]),
         ({"training": TRAINING | {"schedule": {"warmup_steps": 100_000}}}, ["extreme_learning_rate"]),
         ({"training": TRAINING | {"steps": 1000, "weight_decay": 1}}, ["extreme_weight_decay"]),
+        ({"training": TRAINING | {"adam_epsilon": 0.1}}, ["large_adam_epsilon"]),
         ({"training": TRAINING | {"trainer": "other"}, "plugin": "0x" + "11" * 32}, ["custom_trainer"]),
         ({"training": TRAINING | {"workflow": "cyclic"}}, ["peer_sees_update"]),
         ({"adapter": ADAPTER | {"rank": 512, "alpha": 512}}, ["extreme_rank"]),
