@@ -5,6 +5,7 @@ All tests share one federation, whose server and two sites keep running across r
 
 import json
 import os
+import random
 import re
 import signal
 import subprocess
@@ -35,10 +36,10 @@ from tests.support.federation import (
     with_code,
 )
 from tests.support.hostile_participant import ATTACKS, FORGED
-from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
+from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start, write_records
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import changed
-from tier_local.data.records import HELDOUT_FILE, TEST_FILE, read_records
+from tier_local.data.records import TEST_FILE, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
@@ -218,7 +219,8 @@ def test_deployed_validation_sums_the_hospitals_test_records(
     federation: Federation, simulated: Path, tmp_path: Path
 ) -> None:
     world, network = federation.world, federation.network_file("deployed.json")
-    spec, file, test = world.spec, simulated / "adapter.safetensors", world.hospital(1) / HELDOUT_FILE
+    spec, file, test = world.spec, simulated / "adapter.safetensors", tmp_path / TEST_FILE
+    write_records(test, 12, random.Random(7))
     (own := world.hospital(2) / TEST_FILE).write_bytes(test.read_bytes())
     options = ["--spec", world.spec_file, "--network", network, "--adapter", file, "--out", tmp_path]
     try:
@@ -226,7 +228,7 @@ def test_deployed_validation_sums_the_hospitals_test_records(
     finally:
         own.unlink()
     found = Validation.model_validate_json((tmp_path / VALIDATION_FILE).read_bytes())
-    assert (found.sites, found.overall.records) == (2, 8)
+    assert (found.sites, found.overall.records) == (2, 12)
 
     kind = load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache))
     examples = kind.encode(read_records(test, spec.data)).examples
