@@ -29,7 +29,7 @@ class Study:
 
     def simulate(self, seed: int, out: Path, *, private: bool, **options: Any) -> collegium.Run:
         """Train the unedited draft, under default terms and hospital policies."""
-        # A private simulation holds out patients by their position, and any other by their identifier.
+        # This varies the batches, but not who is held out: a patient's identifier decides that.
         rows = random.Random(seed).sample(self.training, len(self.training))
         sample = [{name: value for name, value in row.items() if name != "network"} for row in rows]
         task = collegium.draft(

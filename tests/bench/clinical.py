@@ -169,7 +169,7 @@ def _measure_survival() -> Iterator[Row]:
 
 def _play(training: pd.DataFrame, test: pd.DataFrame, seed: int, *, private: bool) -> tuple[float, str]:
     """Return the C-index over the test patients' whole follow-up, and the rules that the run relaxed."""
-    # A private simulation holds out patients by their position, and any other by their identifier.
+    # This varies the batches, but not who is held out: a patient's identifier decides that.
     rows = training.sample(frac=1, random_state=seed)
     sample = rows.drop(columns="network")
     task = collegium.draft(sample, kind="tabular-survival", site_column="site", private=private)
