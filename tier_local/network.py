@@ -30,6 +30,8 @@ SiteName = Annotated[str, StringConstraints(pattern=SITE_NAME_PATTERN)]
 """A hospital's name in the federation. Restricted because it is used in paths and command lines."""
 
 RESERVED_SITE_NAMES = frozenset({"server"})
+MAX_SILENCE_S = 35.0
+"""Three missed heartbeats, after which a job does without a site if it can."""
 _ABANDONED_SECONDS = 10.0
 _MAX_WAITING_SHARE = 0.9
 """Fraction of a job's time that may pass waiting for sites. The rest is for aggregating their replies."""
@@ -103,8 +105,8 @@ class Network(BaseModel):
     """Minimum number of hospitals that must reply in a round. Defaults to all of them."""
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """Timeout for a hospital's reply, counted from the job request. The job then continues without it.
-    The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites. The
-    simulator waits for every site. Capped at 90% of the time that is left for the job.
+    The inner rounds of a job share this time. Capped at 90% of the time that is left for the job, which is
+    also the default if `min_sites` lets the job do without a hospital. The simulator waits for every site.
     """
     standing_job_timeout_seconds: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 21_600
     """Idle timeout of a task's NVFlare job. Later work starts a new job."""
@@ -140,8 +142,6 @@ class Network(BaseModel):
     def _validate_min_sites(self) -> Self:
         if self.required_sites > len(self.training_sites):
             raise ValueError("min_sites: exceeds the number of sites")
-        if self.required_sites < len(self.training_sites) and self.reply_timeout_seconds is None:
-            raise ValueError("reply_timeout_seconds: required if min_sites is less than the number of sites")
         return self
 
     @model_validator(mode="after")
@@ -177,13 +177,13 @@ class Network(BaseModel):
 
     def build_roster(self, deadline_unix_s: float) -> Roster:
         """Return whom the server asks, and for how long, in a job that starts now and has this deadline."""
-        if self.reply_timeout_seconds is None:
+        if self.reply_timeout_seconds is None and self.required_sites >= len(self.training_sites):
             # If the submitter dies before aborting the job, the sites must not work on.
             reply_deadline_unix_s = deadline_unix_s + _ABANDONED_SECONDS
         else:
             now_unix_s = time.time()
             available_s = _MAX_WAITING_SHARE * (deadline_unix_s - now_unix_s)
-            reply_deadline_unix_s = now_unix_s + min(self.reply_timeout_seconds, available_s)
+            reply_deadline_unix_s = now_unix_s + min(self.reply_timeout_seconds or available_s, available_s)
         return Roster(
             sites=tuple(sorted(site.name for site in self.sites)),
             min_sites=self.required_sites,

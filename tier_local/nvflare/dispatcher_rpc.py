@@ -31,6 +31,7 @@ from pydantic import TypeAdapter, ValidationError, validate_call
 from pydantic_core import to_jsonable_python
 
 from tier_local.errors import InnerRoundError, JobFailedError, ServerUnavailableError
+from tier_local.network import MAX_SILENCE_S
 from tier_local.nvflare.patches.message_rules import DISPATCHER_CHANNEL, MESSAGE_RULES
 from tier_local.server.dispatcher import LONG_POLL_S, Dispatcher
 from tier_local.server.outcome import Outcome
@@ -38,8 +39,6 @@ from tier_local.server.outcome import Outcome
 JOBS_FOLDER = "dispatcher"
 """The dispatcher's folder in the server's workspace."""
 _CALL_TIMEOUT_S = LONG_POLL_S + 20.0
-_MAX_SILENCE_S = 60.0
-"""Six missed heartbeats. NVFlare lists a crashed site for ten minutes, and a job would wait for it."""
 
 
 class DispatcherService(FLComponent):  # type: ignore[misc] # NVFlare ships no types
@@ -67,7 +66,7 @@ def _includes_sites(engine: Any, name: str, sites: Collection[str], since_unix_s
         for client in engine.get_clients()
         if client.name in sites and client.last_connect_time >= since_unix_s
     }
-    cutoff_unix_s = time.time() - _MAX_SILENCE_S
+    cutoff_unix_s = time.time() - MAX_SILENCE_S
     silent = {client.token for client in engine.get_clients() if client.last_connect_time < cutoff_unix_s}
     for job_id, job in list(engine.job_runner.running_jobs.items()):
         if job.meta.get(JobMetaKey.JOB_NAME) == name and (process := engine.run_processes.get(job_id)):

@@ -5,13 +5,14 @@ job failure reports.
 
 Why: NVFlare ends a job when any one site fails, even if enough others remain. Conversely, a job whose
 required site or server was restarted runs forever. Here such a job fails promptly, so that it can be
-resubmitted.
+resubmitted. NVFlare also waits ten minutes for a silent site, and forever for one that has logged in anew.
 
 Tests: `tests/unit/tier_local/nvflare/test_scheduler.py` and
 `tests/integration/tier_local/runners/test_production.py`.
 """
 
 import contextlib
+import time
 from typing import Any
 
 from nvflare.apis.event_type import EventType
@@ -31,14 +32,18 @@ from nvflare.private.fed.utils.fed_utils import extract_participants
 from nvflare.private.scheduler_constants import ShareableHeader
 
 from collegium.system.patching import patch
+from tier_local.network import MAX_SILENCE_S
 from tier_local.nvflare.patches.job_start import tolerate_missing_sites
 
+_CHECK_INTERVAL_S = 5.0
 _MAX_REPLY_CHARACTERS = 200
 """Maximum length of a site's reply text, which NVFlare stores with the job."""
 
 
 class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare ships no types
     """NVFlare's scheduler, adapted to jobs that do not need all of their sites."""
+
+    _next_check_s = 0.0
 
     @patch(DefaultJobScheduler, "_check_client_resources", "65ce6ebb5468").override
     def _check_client_resources(
@@ -65,8 +70,8 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
         * At server start: marks jobs left by a dead server as finished, and monkey-patches NVFlare so that
           one missing or failed site does not abort a job that can do without it.
         * At job start: fails the job if too few sites could start it.
-        * When a site registers or sends a heartbeat: removes stale sessions. On a heartbeat, also fails the
-          jobs that need all their sites if this one has restarted.
+        * When a site registers or sends a heartbeat: removes stale sessions. On a heartbeat, also stops jobs
+          from waiting for sites that have restarted or gone silent.
         """
         super().handle_event(event_type, fl_ctx)
         if event_type in (EventType.CLIENT_REGISTER_PROCESSED, EventType.CLIENT_HEARTBEAT_PROCESSED):
@@ -84,8 +89,9 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
             )
         elif event_type == EventType.JOB_STARTED:
             _tolerate_site_failures(get_event_job_id(fl_ctx), fl_ctx)
-        elif event_type == EventType.CLIENT_HEARTBEAT_PROCESSED:
-            _fail_jobs_of_restarted_site(fl_ctx.get_peer_context().get_identity_name(), fl_ctx)
+        elif event_type == EventType.CLIENT_HEARTBEAT_PROCESSED and time.monotonic() >= self._next_check_s:
+            self._next_check_s = time.monotonic() + _CHECK_INTERVAL_S
+            _drop_lost_sites(fl_ctx)
 
 
 def _remove_stale_sessions(server: Any) -> None:
@@ -129,16 +135,25 @@ def _get_job(job_id: str, engine: Any) -> Job:
         return engine.get_component(SystemComponents.JOB_MANAGER).get_job(job_id, fl_ctx)
 
 
-def _fail_jobs_of_restarted_site(site: str, fl_ctx: FLContext) -> None:
-    """Fail the jobs that need a site which has restarted, and so no longer knows about them."""
-    engine = fl_ctx.get_engine()
-    present = engine.get_client_from_name(site)
+def _drop_lost_sites(fl_ctx: FLContext) -> None:
+    """Tell each job which sites it need not wait for, or fail it if too few can still reply.
+
+    A restarted site has a new token, and has forgotten its jobs. A silent one may still be working, so a job
+    that needs it keeps waiting. NVFlare takes a dropped site back if it contacts the job in time.
+    """
+    engine, now_unix_s = fl_ctx.get_engine(), time.time()
+    silence_s = {client.token: now_unix_s - client.last_connect_time for client in engine.get_clients()}
     for job_id, process in list(engine.run_processes.items()):
-        participants = {client.name: token for token, client in process[RunProcessKey.PARTICIPANTS].items()}
-        job = engine.job_runner.running_jobs.get(job_id)
-        is_lost = present is not None and participants.get(site, present.token) != present.token
-        if is_lost and job is not None and job.min_sites == len(_job_sites(job)):
+        if (job := engine.job_runner.running_jobs.get(job_id)) is None:
+            continue
+        participants = dict(process[RunProcessKey.PARTICIPANTS])
+        logged_in = participants.keys() & silence_s.keys()
+        responsive = {token for token in logged_in if silence_s[token] < MAX_SILENCE_S}
+        if len(logged_in) < job.min_sites:
             engine.job_runner.fail_run(job_id, ProcessExitCode.EXCEPTION, fl_ctx)
+        elif len(responsive) >= job.min_sites:
+            for token in participants.keys() - responsive:
+                engine.notify_dead_job(job_id, participants[token].name, "restarted or silent")
 
 
 def _job_sites(job: Job) -> set[str]:

@@ -1,6 +1,7 @@
 """Tests for the network configuration file."""
 
 import json
+import time
 from pathlib import Path
 from typing import Any
 
@@ -33,8 +34,10 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
     deployed = {"name": "aurora", "environment": "production", "admin_kit": "admin", "sites": sites}
     assert read(tmp_path, deployed).admin_kit == tmp_path.resolve() / "admin"
     assert read(tmp_path, deployed).required_sites == 3
-    patient = read(tmp_path, deployed | {"min_sites": 2, "reply_timeout_seconds": 60})
+    patient = read(tmp_path, deployed | {"min_sites": 2})
     assert patient.required_sites == 2
+    deadline_unix_s = time.time() + 1000
+    assert 800 < patient.build_roster(deadline_unix_s).reply_deadline_unix_s - time.time() < 950
 
 
 @pytest.mark.parametrize(
@@ -51,7 +54,6 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
         ({"model_cache": None}, "model_cache"),
         ({"sites": [{"name": "a"}]}, "'a' .*data_folder"),
         ({"min_sites": 2}, "min_sites: exceeds"),
-        ({"min_sites": 1, "sites": [{"name": n, "data_folder": "x"} for n in "ab"]}, "reply_timeout_seconds"),
         ({"tracking": "ftp:curves"}, "tracking"),
         ({"secret": 1}, "secret"),
     ],

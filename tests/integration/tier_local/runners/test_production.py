@@ -321,6 +321,24 @@ def test_round_survives_the_death_of_a_site_and_of_the_server(federation: Federa
         assert len(list_active_jobs(session)) == 1
 
 
+@pytest.mark.fault
+@pytest.mark.usefixtures("cold_start")
+def test_a_restarted_site_is_not_waited_for_and_joins_the_next_job(
+    federation: Federation, tmp_path: Path
+) -> None:
+    network = federation.network_file("patient.json", min_sites=1)
+    connections = federation.connection_count("hospital-2")
+    job = start(arguments(federation, tmp_path / "without", "restart-1", network))
+    kill_during_job(federation, "hospital-2")
+    assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
+    assert report_in(tmp_path / "without")["sites_left_out"] == {"hospital-2": "no reply"}
+
+    wait_until(lambda: federation.connection_count("hospital-2") > connections, "it has signed in again")
+    again = run(*arguments(federation, tmp_path / "again", "restart-2", network))
+    assert again.returncode == 0, again.stderr
+    assert report_in(tmp_path / "again")["sites"] == 2
+
+
 def kill_during_job(federation: Federation, name: str) -> None:
     """Kill a kit's NVFlare processes while hospital-2 runs a job; ``serve`` restarts them."""
     progress_file = federation.site_file("hospital-2").progress_file
@@ -343,7 +361,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
 @pytest.mark.fault
 @pytest.mark.usefixtures("cold_start")
 def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
-    network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
+    network = federation.network_file("patient.json", min_sites=1)
     progress_file = federation.site_file("hospital-2").progress_file
     progress_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path / "without", "round-3", network))
@@ -371,7 +389,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
 @pytest.mark.usefixtures("cold_start")
 def test_site_whose_job_process_dies_is_left_out_of_that_job(federation: Federation, tmp_path: Path) -> None:
     """NVFlare would abort the job, although the other site can finish it alone."""
-    network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
+    network = federation.network_file("patient.json", min_sites=1)
     with federation.session() as session:
         jobs_before = len(session.list_jobs())
     progress_file = federation.site_file("hospital-2").progress_file

@@ -1,9 +1,12 @@
-"""Tests for how the scheduler handles a site's reply to the resource check."""
+"""Tests for how the scheduler handles sites that fail, restart or fall silent."""
 
+import time
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from nvflare.apis.fl_constant import RunProcessKey
 from nvflare.apis.shareable import Shareable
 from nvflare.private.admin_defs import Message
 from nvflare.private.fed.server import job_runner
@@ -13,6 +16,7 @@ from tests.support.nvflare_patches import restore_nvflare
 from tier_local.nvflare.patches.job_start import tolerate_missing_sites
 from tier_local.nvflare.scheduler import (
     InnerJobScheduler,
+    _drop_lost_sites,
     _remove_stale_sessions,
 )
 
@@ -76,3 +80,29 @@ def test_site_that_signs_in_again_keeps_one_session() -> None:
         )
     )
     assert (list(tokens), list(clients)) == (["new"], ["new"])
+
+
+@pytest.mark.parametrize(
+    ("silence_s", "min_sites", "dropped", "fails"),
+    [
+        pytest.param({"a": 0, "b": 20, "c": 0}, 1, set(), False, id="a late heartbeat"),
+        pytest.param({"a": 0, "b": 50, "c-again": 0}, 1, {"b", "c"}, False, id="enough remain"),
+        pytest.param({"a": 0, "b": 50, "c": 0}, 3, set(), False, id="a needed site may return"),
+        pytest.param({"a": 0, "b-again": 0, "c-again": 0}, 2, set(), True, id="too many restarted"),
+    ],
+)
+def test_a_job_waits_only_for_sites_that_it_needs_and_that_can_reply(
+    silence_s: dict[str, int], min_sites: int, dropped: set[str], fails: bool
+) -> None:
+    participants = {token: SimpleNamespace(name=token) for token in "abc"}
+    engine = Mock(run_processes={"job": {RunProcessKey.PARTICIPANTS: participants}})
+    engine.job_runner.running_jobs = {"job": SimpleNamespace(min_sites=min_sites)}
+    engine.get_clients.return_value = [
+        SimpleNamespace(token=token, last_connect_time=time.time() - ago_s)
+        for token, ago_s in silence_s.items()
+    ]
+
+    _drop_lost_sites(SimpleNamespace(get_engine=lambda: engine))
+
+    assert {call.args[1] for call in engine.notify_dead_job.call_args_list} == dropped
+    assert engine.job_runner.fail_run.called == fails
