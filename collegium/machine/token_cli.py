@@ -27,7 +27,9 @@ def build_token_app(machine: "Machine") -> typer.Typer:
     @app.result_command("create")
     def create(
         name: Annotated[str, typer.Argument(help="Identifies the token's user in the audit log.")],
-        scope: Annotated[str, typer.Option(help="read, operate or policy.")] = "read",
+        scope: Annotated[
+            str, typer.Option(help="read, operate or policy; at a hospital also review.")
+        ] = "read",
         expires_in: Annotated[
             str, typer.Option(help="Lifetime in days; at most 90d unless the scope is read.")
         ] = "90d",
@@ -38,6 +40,8 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         from collegium.machine.commands import validate_input
         from contracts.protocol.terms import DAY_S
 
+        if scope == "review" and machine != "hospital":
+            raise bad_input("only a hospital has the scope review")
         store = _open_store(machine, config)
         days, rest_s = divmod(parse_lifetime_s(expires_in), DAY_S)
         if rest_s:

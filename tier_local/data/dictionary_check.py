@@ -111,6 +111,10 @@ class DictionaryCheck:
     def _convert(self, file: RowFile, fields: Mapping[str, Any], number: int) -> dict[str, Any]:
         location = f"{file.path.name} {file.unit} {number}"
         site = file.sites[number] if isinstance(file, PooledTable) else ""
+        return self.convert(fields, location, site)
+
+    def convert(self, fields: Mapping[str, Any], location: str, site: str = "") -> dict[str, Any]:
+        """Return one row with the task's values. Raises `InvalidRecordError` for an unreadable number."""
         converted, unreadable = dict(fields), []
         for name, reader in self._readers.items():
             if name in fields:

@@ -252,6 +252,11 @@ def count_lines(path: Path) -> int:
     return len(_read(path, lambda _line: None))
 
 
+def read_json_lines(path: Path) -> list[bytes]:
+    """Return the non-empty lines of a file, unparsed. Raises as `count_lines` does."""
+    return list(_read(path, bytes).values())
+
+
 def count_records(path: Path) -> int:
     """Count the records of a file, checking their format but not whether they fit a task.
 

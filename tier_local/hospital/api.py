@@ -31,10 +31,11 @@ from collegium.machine.api.routing import (
     ContextDep,
     SmallFile,
     create_emergency_router,
+    create_review_routers,
     create_routers,
     require_scope,
 )
-from collegium.machine.api.store import Job, Scope
+from collegium.machine.api.store import Job, Scope, Token
 from collegium.machine.errors import NotFoundError, translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import MIN_FREE_BYTES, all_pass
@@ -44,6 +45,7 @@ from collegium.web.errors import RequestTimeoutError, TooLargeError
 from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, StrictInteger
+from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import Digest
 from contracts.job import GrantedUse
 from contracts.protocol.terms import MAX_ROUNDS
@@ -53,14 +55,13 @@ from tier_local.data.mapping import SiteMapping
 from tier_local.data.records import InvalidRecordError, parse_record
 from tier_local.evaluation.results import Evaluation
 from tier_local.files import mmap_file
-from tier_local.hospital.datasets import Waiver
+from tier_local.hospital.datasets import Registration, Waiver
 from tier_local.hospital.operations import (
     EXPORT_FILE,
     DatasetSummary,
     Hospital,
     HospitalStatus,
     PluginSummary,
-    Registration,
     TaskReview,
     TaskSummary,
     Withdrawal,
@@ -84,6 +85,7 @@ IMPORT_FOLDER = "import"
 _PAUSE_THREADS = anyio.CapacityLimiter(2)
 
 read, operate, policy = create_routers()
+read_or_review, operate_or_review, policy_or_review = create_review_routers()
 emergency = create_emergency_router()
 
 
@@ -192,7 +194,13 @@ class Log(BaseModel):
     lines: list[str]
 
 
-@read.get("/v1/status")
+@read_or_review.get("/v1/token")
+def get_own_token(context: ContextDep) -> Token:
+    """Get the name, scope and expiry of the caller's token."""
+    return context.token
+
+
+@read_or_review.get("/v1/status")
 def get_status(hospital: HospitalDep) -> HospitalStatus:
     """Get the site's state, its connection and the progress of its latest training or vote."""
     return hospital.read_status()
@@ -226,22 +234,23 @@ def resume(hospital: HospitalDep) -> HospitalStatus:
     return hospital.read_status()
 
 
-@read.get("/v1/tasks")
+@read_or_review.get("/v1/tasks")
 def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[TaskSummary]:
     """List the offered and the approved tasks."""
     return paging.by_position(hospital.list_tasks())
 
 
-@read.get("/v1/tasks/{digest}")
+@read_or_review.get("/v1/tasks/{digest}")
 def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskReview:
     """Describe what an offered task would do with the records, and its risks.
 
     With the parameters of an approval, the description includes what that would grant.
     """
-    return hospital.review_task(spec, grant)
+    obstacle = hospital.find_obstacle(spec, grant.dataset) if grant else None
+    return hospital.review_task(spec, grant).model_copy(update={"obstacle": obstacle})
 
 
-@policy.put("/v1/tasks/{digest}/approval", openapi_extra=OPTIONAL_FILE_BODY)
+@policy_or_review.put("/v1/tasks/{digest}/approval", openapi_extra=OPTIONAL_FILE_BODY)
 def approve_task(
     spec: OfferDep, grant: GrantDep, initial: InitialAdapterBody, hospital: HospitalDep, context: ContextDep
 ) -> TaskReview:
@@ -260,7 +269,7 @@ def approve_task(
     return hospital.review_task(spec)
 
 
-@operate.put("/v1/tasks/{digest}/refusal", status_code=HTTPStatus.NO_CONTENT)
+@operate_or_review.put("/v1/tasks/{digest}/refusal", status_code=HTTPStatus.NO_CONTENT)
 def refuse_task(digest: DigestPath, hospital: HospitalDep) -> None:
     """Refuse a task. If it is approved, its work stops, even within a round."""
     hospital.refuse_task(digest)
@@ -294,6 +303,13 @@ async def upload_dataset(
             description="Declare that nobody has several records. Needs `register` and the scope `policy`."
         ),
     ] = False,
+    keep_others: Annotated[
+        bool,
+        Query(
+            description="Extend the other tasks' approvals to these records, if they fit. "
+            "Needs `register` and the scope `policy`."
+        ),
+    ] = False,
     revoke_others: Annotated[
         bool,
         Query(description="End the data set's waiver, and its other tasks' approvals. Needs `register`."),
@@ -302,17 +318,20 @@ async def upload_dataset(
     """Check a data file against an approved task, and optionally register it as the task's data set.
 
     The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet, Arrow, or a zipped folder of images.
-    The upload is deleted when the job ends.
+    The upload is deleted when the job ends. A registration that would break another task of the data set
+    is refused with `breaks_task`: by a 409 if the two specs show it, and otherwise by the job.
     """
     if one_row_per_person:
         # It admits tasks whose ε holds only per record.
         require_scope(context.token, Scope.POLICY, "one_row_per_person")
+    if keep_others:
+        require_scope(context.token, Scope.POLICY, "keep_others")
     await run_in_threadpool(hospital.require_approved, spec)
-    if register:
-        hospital.require_own_data_folder()
-    elif one_row_per_person or revoke_others:
-        raise bad_input("one_row_per_person and revoke_others need register=true")
-    choices = Registration(None, one_row_per_person, revoke_others) if register else None
+    choices = Registration(None, one_row_per_person, revoke_others, keep_others) if register else None
+    if choices:
+        await run_in_threadpool(hospital.require_registrable, spec, choices)
+    elif one_row_per_person or revoke_others or keep_others:
+        raise bad_input("one_row_per_person, keep_others and revoke_others need register=true")
     own = SiteMapping.parse(mapping)
     return await _start_upload_job(
         context,
@@ -382,7 +401,7 @@ def download_export(digest: DigestPath, hospital: HospitalDep) -> Response:
     return FileResponse(file, media_type="application/octet-stream", filename=EXPORT_FILE)
 
 
-@read.get("/v1/plugins")
+@read_or_review.get("/v1/plugins")
 def list_plugins(hospital: HospitalDep, paging: PagingDep) -> ListPage[PluginSummary]:
     """List the approved plugins."""
     return paging.by_position(hospital.list_plugins())
@@ -407,19 +426,23 @@ def revoke_plugin(digest: Digest, hospital: HospitalDep) -> None:
     hospital.revoke_plugin(digest)
 
 
-@read.get("/v1/datasets")
+@read_or_review.get("/v1/datasets")
 def list_datasets(hospital: HospitalDep, paging: PagingDep) -> ListPage[DatasetSummary]:
     """List the registered data sets, their protection, and the approved tasks that use each."""
     return paging.by_position(hospital.list_datasets())
 
 
 @operate.delete("/v1/datasets/{name}", status_code=HTTPStatus.NO_CONTENT)
-def delete_dataset(name: DatasetName, hospital: HospitalDep) -> None:
-    """Delete the records of a data set. Its tasks' approvals and its waiver end."""
-    hospital.delete_dataset(name)
+def delete_dataset(
+    name: DatasetName,
+    hospital: HospitalDep,
+    revoke_tasks: Annotated[bool, Query(description="Delete it even if that ends tasks' approvals.")] = False,
+) -> None:
+    """Delete the records and the waiver of a data set that no approved task uses."""
+    hospital.delete_dataset(name, revoke_tasks=revoke_tasks)
 
 
-@read.get("/v1/datasets/{name}/waiver")
+@read_or_review.get("/v1/datasets/{name}/waiver")
 def get_waiver(name: DatasetName, hospital: HospitalDep) -> Waiver:
     """Read who could learn what if differential privacy were waived for a data set, new or existing."""
     return hospital.get_protection(name).describe_waiver()
@@ -456,7 +479,7 @@ def withdraw_records(body: WithdrawalRequest, hospital: HospitalDep, context: Co
     )
 
 
-@read.get("/v1/policy")
+@read_or_review.get("/v1/policy")
 def get_policy(hospital: HospitalDep, response: Response) -> Policy:
     """Get the policy that is in force."""
     current = hospital.read_policy()
@@ -478,14 +501,16 @@ def change_policy(
     return changed
 
 
-@read.get("/v1/egress")
-def list_egress(hospital: HospitalDep, paging: PagingDep) -> ListPage[EgressRow]:
+@read_or_review.get("/v1/egress")
+def list_egress(hospital: HospitalDep, paging: PagingDep, newest_first: bool = False) -> ListPage[EgressRow]:
     """List the size and digest of everything that left the hospital, after verifying the log's hash chain."""
     with lock_egress_log(hospital.settings.state_folder) as log:
+        if newest_first:
+            return paging.by_key(log.rows, lambda row: MAX_SAFE_INTEGER - row.number, int)
         return paging.by_position(log.rows)
 
 
-@read.get("/v1/privacy")
+@read_or_review.get("/v1/privacy")
 def get_privacy_budget(hospital: HospitalDep) -> BudgetReport:
     """Get the ε spent by each task and in total, with its unit and its limit."""
     return hospital.read_privacy_budget()
@@ -593,5 +618,10 @@ def _read_health(file: Path) -> Health:
 
 
 API = MachineApi(
-    "Collegium hospital", (read, emergency, operate, policy), _configure, Hospital.load, _read_health
+    "Collegium hospital",
+    (read_or_review, read, emergency, operate_or_review, operate, policy_or_review, policy),
+    _configure,
+    Hospital.load,
+    _read_health,
+    has_reviewers=True,
 )

@@ -423,6 +423,12 @@ def dataset(
     one_row_per_person: Annotated[
         bool, typer.Option("--one-row-per-person", help="Declare that no person has several records.")
     ] = False,
+    keep_others: Annotated[
+        bool,
+        typer.Option(
+            "--keep-others", help="Extend the other tasks' approvals to these records, if they fit."
+        ),
+    ] = False,
     revoke_others: Annotated[
         bool,
         typer.Option("--revoke-others", help="End the data set's waiver, and its other tasks' approvals."),
@@ -442,17 +448,17 @@ def dataset(
     With --dataset and without --spec, the task is the one that is approved for that data set.
     """
     from tier_local.data.mapping import SiteMapping
-    from tier_local.hospital.operations import Registration
+    from tier_local.hospital.datasets import Registration
     from tier_local.tasks.check_report import format_check_report
 
-    if not register and (one_row_per_person or revoke_others):
-        raise bad_input("--one-row-per-person and --revoke-others need --register")
+    if not register and (one_row_per_person or revoke_others or keep_others):
+        raise bad_input("--one-row-per-person, --keep-others and --revoke-others need --register")
     if register and name is None and spec_file is None:
         message = (
             "--register needs --dataset or --spec: otherwise the server would choose who gets the records"
         )
         raise bad_input(message, "no_dataset")
-    choices = Registration(name, one_row_per_person, revoke_others) if register else None
+    choices = Registration(name, one_row_per_person, revoke_others, keep_others) if register else None
     spec, own = read_spec_option(spec_file), SiteMapping.load(mapping)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with nullcontext() if file.is_dir() else file.open("rb") as source:
@@ -476,16 +482,19 @@ def dataset(
 @app.result_command("datasets")
 def datasets(
     hospital: HospitalDep,
-    delete: Annotated[
-        str | None, typer.Option(help="First delete this data set, with its approvals.")
-    ] = None,
+    delete: Annotated[str | None, typer.Option(help="First delete this data set.")] = None,
+    revoke_tasks: Annotated[
+        bool, typer.Option("--revoke-tasks", help="Delete it even if that ends tasks' approvals.")
+    ] = False,
 ) -> CommandResult:
     """List the registered data sets, their protection, and the approved tasks that use each."""
     from tier_local.site.policy.description import summarize_protection
     from tier_local.site.policy.schema import Dataset
 
+    if revoke_tasks and delete is None:
+        raise bad_input("--revoke-tasks needs --delete")
     if delete is not None:
-        hospital.delete_dataset(delete)
+        hospital.delete_dataset(delete, revoke_tasks=revoke_tasks)
         audit_command(hospital.file, f"delete data set {delete}")
     found, lines = hospital.list_datasets(), []
     for each in found:

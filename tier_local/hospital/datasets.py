@@ -4,20 +4,22 @@ A grant or a waiver is a decision about particular patients, so none passes unno
 are registered under the same name.
 """
 
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from pydantic import BaseModel
 
+from collegium.cli.output import bad_input
 from collegium.machine.errors import ConflictError
 from collegium.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
 from tier_local.data.records import hash_record_files
 from tier_local.site.checkpoints import delete_checkpoints
-from tier_local.site.policy.approval import replace_policy, with_dataset, without_grants
+from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
 from tier_local.site.settings import SiteFile
 
@@ -30,6 +32,27 @@ _DISCLOSURE = (
     "- Whoever gets the final model may learn who was trained on, or make it repeat text from the records.",
     "What has been sent cannot be taken back. Waive only if you may share these records with all of them.",
 )
+
+
+@dataclass(frozen=True)
+class Registration:
+    """A hospital's choices when it registers records.
+
+    Attributes:
+        dataset: The data set whose records they replace. None is the one in the task's grant.
+        one_row_per_person: Declares that no person has several of them.
+        revoke_others: Agrees that the data set's waiver and its other tasks' grants end.
+        keep_others: Extends those grants to the new records, which must fit all their tasks.
+    """
+
+    dataset: str | None = None
+    one_row_per_person: bool = False
+    revoke_others: bool = False
+    keep_others: bool = False
+
+    def __post_init__(self) -> None:
+        if self.revoke_others and self.keep_others:
+            raise bad_input("the other tasks' approvals can be kept or revoked, but not both")
 
 
 class Waiver(BaseModel):
@@ -99,46 +122,93 @@ class DatasetProtection:
                 raise ConflictError(message, "not_waived")
             self._save(policy, dataset.model_copy(update={"privacy_waived": False}))
 
-    def clear(self) -> None:
-        """End its grants and its waiver, so that a later data set of this name inherits nothing."""
+    def require_unbroken(
+        self, policy: Policy, spec: TaskSpec, find_reasons: Callable[[TaskSpec], Iterable[str]]
+    ) -> None:
+        """Raise `ConflictError` if there are reasons why records for `spec` break another of its tasks."""
+        if not (others := [each for each in self._list_unexpired_tasks(policy) if each != spec.digest]):
+            return
+        specs, broken = {each.digest: each for each in list_offered_tasks(self._site.state_folder)}, []
+        for digest in others:
+            if digest not in specs:
+                broken.append(f"the task {digest}, whose spec the site needs to check them: approve it again")
+            elif reasons := "; ".join(find_reasons(specs[digest])):
+                broken.append(f"the task {specs[digest].name} ({digest}): {reasons}")
+        if broken:
+            raise ConflictError(
+                f"registering these records as {self.name} would break {', and '.join(broken)}. Approve "
+                f"{spec.name} for another data set, or pass --revoke-others to end the other approvals",
+                "breaks_task",
+            )
+
+    def clear(self, *, revoke_tasks: bool) -> None:
+        """End its grants and its waiver, so that a later data set of this name inherits nothing.
+
+        Raises:
+            ConflictError: A grant is still valid, and `revoke_tasks` is false.
+        """
         with self._lock_policy() as policy:
+            if not revoke_tasks and (tasks := self._list_unexpired_tasks(policy)):
+                raise ConflictError(
+                    f"deleting {self.name} would break the task(s) {', '.join(tasks)}; "
+                    "pass --revoke-tasks to end their approvals",
+                    "breaks_task",
+                )
             self._save(policy, Dataset(), self.list_tasks(policy))
 
     @contextmanager
     def registering(
-        self, spec: TaskSpec, records_digest: str, *, one_row_per_person: bool, revoke_others: bool
+        self,
+        spec: TaskSpec,
+        records_digest: str,
+        choices: Registration,
+        find_misfits: Callable[[TaskSpec], list[str]],
     ) -> Iterator[list[str]]:
         """Guard a block that writes the records for a task, and yield a description of what that revokes.
 
-        Other records than the registered ones end the other tasks' grants and the waiver. Only a waiver that
-        was given in advance stays, for the first records of a task that needs it.
+        Other records than the registered ones end the waiver, and the other tasks' grants unless these are
+        kept. Only a waiver that was given in advance stays, for the first records of a task that needs it.
 
         Args:
             spec: The task for which the hospital registers them. It keeps its grant.
             records_digest: What `hash_record_files` will return.
-            one_row_per_person: The hospital's declaration about them.
-            revoke_others: Whether the hospital has agreed that those grants and the waiver end.
+            choices: The hospital's declaration about them, and its decision about the other tasks.
+            find_misfits: Returns the reasons why another task cannot use them.
 
         Raises:
-            ConflictError: It has not, or the task needs a declaration that is missing.
+            ConflictError: They would break another task, the hospital has not agreed to what ends, or the
+                task needs a declaration that is missing.
         """
         with self._lock_policy() as policy:
             old = policy.get_dataset(self.name)
-            new = Dataset(one_row_per_person=one_row_per_person, records_digest=records_digest)
+            new = Dataset(one_row_per_person=choices.one_row_per_person, records_digest=records_digest)
             # The policy also knows the records that a restored site no longer has.
             known_digest = None if old.records_digest == ZERO_DIGEST else old.records_digest
             old_digest = known_digest or hash_record_files(self.folder)
             is_same = old_digest == records_digest
             is_awaited = old_digest is None and find_privacy_gap(policy.privacy, new, spec) is not None
             new = new.model_copy(update={"privacy_waived": old.privacy_waived and (is_same or is_awaited)})
-            others = [] if is_same else [each for each in self.list_tasks(policy) if each != spec.digest]
+
+            def find_reasons(other: TaskSpec) -> Iterator[str]:
+                yield from find_misfits(other)
+                # The end of a waiver is reported below, and a task that is refused already loses nothing.
+                was_protected = find_privacy_gap(policy.privacy, old, other) is None
+                if was_protected and (refusal := find_privacy_refusal(policy.privacy, self.name, new, other)):
+                    yield refusal.detail
+
+            if not choices.revoke_others:
+                self.require_unbroken(policy, spec, find_reasons)
+            keeps_grants = is_same or choices.keep_others
+            others = [] if keeps_grants else [each for each in self.list_tasks(policy) if each != spec.digest]
             revoked = [f"the approval of the task {each}" for each in others]
             if old.privacy_waived and not new.privacy_waived:
                 revoked.append("the waiver of differential privacy")
-            if revoked and not revoke_others:
+            if revoked and not choices.revoke_others:
+                keep = "" if old.privacy_waived else ", or --keep-others to extend it to them"
                 raise ConflictError(
                     f"these are new records for {self.name}, not covered by {' or '.join(revoked)}. Approve "
-                    "the task for another data set, or pass --revoke-others to end what does not cover them",
+                    "the task for another data set, or pass --revoke-others to end what does not cover them"
+                    + keep,
                     "dataset_in_use",
                 )
             if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
@@ -148,6 +218,9 @@ class DatasetProtection:
                 policy = self._save(policy, new.model_copy(update={"one_row_per_person": False}), others)
             yield revoked
             self._save(policy, new)
+
+    def _list_unexpired_tasks(self, policy: Policy) -> list[str]:
+        return [each for each in self.list_tasks(policy) if time.time() < policy.grants[each].expires_unix_s]
 
     def _describe_waiver(self, policy: Policy, records_digest: str | None) -> Waiver:
         records = "the records that it has now" if records_digest else "the first records that you register"

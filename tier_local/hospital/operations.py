@@ -9,22 +9,24 @@ import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 import collegium
-from collegium.cli.output import bad_input
+from collegium.cli.output import CommandError, bad_input
 from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import Check
-from collegium.system.files import atomic_writer, locked_folder, read_untrusted_file
+from collegium.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
+from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from tier_local.data.mapping import NO_MAPPING, SiteMapping
@@ -40,7 +42,8 @@ from tier_local.data.records import (
 from tier_local.data.rejected import REJECTED_FILE
 from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
-from tier_local.hospital.datasets import DatasetProtection
+from tier_local.hospital.dataset_fit import DatasetCheck, Provenance, find_conflicts, find_misfits
+from tier_local.hospital.datasets import DatasetProtection, Registration
 from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
@@ -70,6 +73,7 @@ from tier_local.site.policy.schema import (
 from tier_local.site.policy.task_review import (
     Risk,
     describe_grant,
+    describe_parties,
     describe_task,
     describe_weights,
     find_risks,
@@ -84,6 +88,7 @@ if TYPE_CHECKING:
 EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
 _STAGING_FOLDER = "staging"
+_PROVENANCE_FOLDER = "dataset-checks"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
 
@@ -121,7 +126,10 @@ class TaskSummary(BaseModel):
 
 
 class DatasetSummary(BaseModel):
-    """A registered data set, including any withdrawn records, and the approved tasks that use it."""
+    """A registered data set, including any withdrawn records, and the approved tasks that use it.
+
+    `check` is null if the hospital wrote or changed the files itself.
+    """
 
     name: str
     records: int
@@ -129,26 +137,20 @@ class DatasetSummary(BaseModel):
     one_row_per_person: bool
     privacy_waived: bool
     tasks: list[str]
-
-
-@dataclass(frozen=True)
-class Registration:
-    """A hospital's choices when it registers records.
-
-    Attributes:
-        dataset: The data set whose records they replace. None is the one in the task's grant.
-        one_row_per_person: Declares that no person has several of them.
-        revoke_others: Agrees that the data set's waiver and its other tasks' grants end.
-    """
-
-    dataset: str | None = None
-    one_row_per_person: bool = False
-    revoke_others: bool = False
+    check: DatasetCheck | None
 
 
 class TaskReview(TaskSummary):
-    """A task's use of the hospital's records in plain language, and its risks."""
+    """A task's use of the hospital's records in plain language, and its risks.
 
+    Each line of `description` is `Label: text`. `purpose` is the author's claim, in full. `obstacle` says
+    why the data set of a planned approval cannot serve the task.
+    """
+
+    purpose: str | None
+    planned_rounds: int
+    has_base_model: bool
+    obstacle: str | None = None
     description: list[str]
     warnings: list[Risk]
 
@@ -316,6 +318,7 @@ class Hospital:
         for name, folder in self.settings.find_datasets().items():
             patients = [record.patient for record in self._open(folder).read_all()]
             declared = policy.get_dataset(name).restrict_to(hash_record_files(folder))
+            provenance = self._read_provenance(name, folder)
             found.append(
                 DatasetSummary(
                     name=name,
@@ -324,15 +327,17 @@ class Hospital:
                     one_row_per_person=declared.one_row_per_person,
                     privacy_waived=declared.privacy_waived,
                     tasks=[digest for digest, grant in policy.grants.items() if grant.dataset == name],
+                    check=provenance.check if provenance else None,
                 )
             )
         return found
 
-    def delete_dataset(self, name: str) -> None:
+    def delete_dataset(self, name: str, *, revoke_tasks: bool) -> None:
         """Delete a data set's records, grants and waiver. The consent ledger still knows who was used."""
         self.require_own_data_folder()
         folder = self._find_dataset(name)
-        self.get_protection(name).clear()
+        self.get_protection(name).clear(revoke_tasks=revoke_tasks)
+        self._get_provenance_file(name).unlink(missing_ok=True)
         for file in (*RECORD_FILES, REJECTED_FILE):
             (folder / file).unlink(missing_ok=True)
         if folder != self.settings.data_folder and not any(folder.iterdir()):
@@ -370,6 +375,7 @@ class Hospital:
         policy = self.read_policy()
         summary = self._summarize_task(spec.digest, spec.name, policy)
         description, warnings = describe_task(spec), find_risks(spec, policy)
+        description += describe_parties(self.settings.network)
         description += describe_weights(spec, grant := grant or summary.grant)
         if grant:
             description += describe_grant(spec, grant)
@@ -385,16 +391,31 @@ class Hospital:
                     "and this task's ε does not cover what other tasks reveal about the same patients."
                 )
                 warnings.append(Risk("waived_dataset", message))
-        return TaskReview(**dict(summary), description=description, warnings=warnings)
+        return TaskReview(
+            **dict(summary),
+            purpose=spec.purpose and sanitize_line(" ".join(spec.purpose.split())),
+            planned_rounds=approval.count_planned_rounds(spec),
+            has_base_model=spec.base_model.source.kind != "none",
+            description=description,
+            warnings=warnings,
+        )
+
+    def find_obstacle(self, spec: TaskSpec, dataset: str) -> str | None:
+        """Return why a data set's protection or records rule out a task's approval, if they do."""
+        try:
+            self._require_usable(spec, dataset, self.read_policy())
+        except CommandError as error:
+            return str(error)
+        return None
 
     def require_approvable(
         self, spec: TaskSpec, grant: Grant, is_own_start: StartCheck = weights.is_own_start
     ) -> None:
-        """Raise unless the task has the protection that its data set requires, and no weights to accept.
+        """Raise unless the task fits its data set's protection and records, and has no weights to accept.
 
         An initial adapter that cannot be recomputed yet is left to the site, which checks before every job.
         """
-        self.get_protection(grant.dataset).require_fit(policy := self.read_policy(), spec)
+        self._require_usable(spec, grant.dataset, policy := self.read_policy())
         if set(grant.uses) == {"statistics"}:
             # Counting runs no model, and the site checks the base model before it validates one.
             return
@@ -615,6 +636,15 @@ class Hospital:
                 "external_data_folder",
             )
 
+    def require_registrable(self, spec: TaskSpec, choices: Registration) -> None:
+        """Raise if no file at all could be registered for a task, as when that drops another's columns."""
+        self.require_own_data_folder()
+        dataset = self.get_protection(self.choose_dataset(spec, choices.dataset))
+        if not choices.revoke_others:
+            dataset.require_unbroken(
+                self.read_policy(), spec, lambda other: find_conflicts(spec.data, other.data)
+            )
+
     def check_dataset(
         self,
         spec: TaskSpec,
@@ -642,8 +672,7 @@ class Hospital:
         from tier_local.tasks.check import check_data
 
         if register:
-            self.require_own_data_folder()
-            self.get_protection(self.choose_dataset(spec, register.dataset))
+            self.require_registrable(spec, register)
         self._require_plugin(spec)
         model = model_cache.find(spec.base_model, self.settings.model_cache)
         plugin = plugins.find_plugin(spec, self.settings.model_cache)
@@ -788,15 +817,50 @@ class Hospital:
         split, files = split_lines(
             checked, hashes, is_private=bool(spec.privacy), validates_only=validates_only
         )
+        check = DatasetCheck(
+            time_unix_s=int(time.time()),
+            task_name=spec.name,
+            columns=[*spec.data.columns, *spec.data.subgroup_columns],
+            rejected_rows=checked.count_excluded().records,
+            warnings=checked.warnings,
+        )
+        digest = hash_record_lines(files)
+        provenance = Provenance(
+            records_digest=digest, data=spec.data, names_patients=bool(hashes), check=check
+        )
         with dataset.registering(
-            spec,
-            hash_record_lines(files),
-            one_row_per_person=choices.one_row_per_person,
-            revoke_others=choices.revoke_others,
+            spec, digest, choices, lambda other: find_misfits(other, chain(*files.values()), provenance)
         ) as revoked:
+            (file := self._get_provenance_file(dataset.name)).parent.mkdir(mode=0o700, exist_ok=True)
+            atomic_write(file, provenance.model_dump_json(by_alias=True).encode(), is_private=True)
             write_lines(dataset.folder, files)
             checked.count_excluded().write(dataset.folder)
         return checked.summarize(split) | {"dataset": dataset.name, "revoked": revoked}
+
+    def _require_usable(self, spec: TaskSpec, name: str, policy: Policy) -> None:
+        (dataset := self.get_protection(name)).require_fit(policy, spec)
+        if hash_record_files(folder := dataset.folder) is None:
+            return
+        if reasons := find_misfits(
+            spec, self._open(folder).read_unparsed(), self._read_provenance(name, folder)
+        ):
+            raise ConflictError(
+                f"the data set {name} does not fit the task: {'; '.join(reasons)}. "
+                "Approve the task for a new data set, and register its records there",
+                "dataset_unfit",
+            )
+
+    def _get_provenance_file(self, name: str) -> Path:
+        return self.file.with_name(_PROVENANCE_FOLDER) / f"{name}.json"
+
+    def _read_provenance(self, name: str, folder: Path) -> Provenance | None:
+        if not (file := self._get_provenance_file(name)).exists():
+            return None
+        try:
+            provenance = Provenance.model_validate_json(file.read_bytes())
+        except ValidationError:
+            raise InvalidInputError(f"{file} is damaged; register the records again") from None
+        return provenance if provenance.records_digest == hash_record_files(folder) else None
 
     def _summarize_task(self, digest: str, name: str | None, policy: Policy) -> TaskSummary:
         status = self._get_status(digest, policy)

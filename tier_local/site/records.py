@@ -18,6 +18,7 @@ from tier_local.data.records import (
     count_lines,
     count_records,
     names_patients,
+    read_json_lines,
     read_records,
     read_records_by_line,
 )
@@ -107,6 +108,12 @@ class InventoryPermit:
     def read_lines(self, name: str) -> dict[int, Record]:
         """Return the records of one file by line number. Raises as `count` does."""
         return read_records_by_line(self._folder / name)
+
+    def read_unparsed(self) -> Iterator[bytes]:
+        """Yield the lines of all files that have any and are readable. The doctor reports the others."""
+        for name in RECORD_FILES:
+            with suppress(InvalidInputError):
+                yield from read_json_lines(self._folder / name)
 
     def read_all(self) -> Iterator[Record]:
         """Yield all readable records. A missing or damaged file must not prevent a withdrawal."""

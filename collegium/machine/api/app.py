@@ -21,10 +21,19 @@ from prometheus_client import CollectorRegistry, Gauge, Info, generate_latest
 from pydantic import BaseModel
 
 import collegium
-from collegium.cli.output import CommandError
+from collegium.cli.output import CommandError, bad_input
 from collegium.machine.api.jobs import JobRunner
 from collegium.machine.api.routing import AccessControl, ContextDep, create_routers
-from collegium.machine.api.store import ApiStore, AuditCheck, AuditEvent, Job, NewToken, Token, TokenRequest
+from collegium.machine.api.store import (
+    ApiStore,
+    AuditCheck,
+    AuditEvent,
+    Job,
+    NewToken,
+    Scope,
+    Token,
+    TokenRequest,
+)
 from collegium.machine.errors import translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import Check
@@ -98,6 +107,7 @@ class MachineApi:
         read_startup_settings: Returns the settings that the API reads only once. It restarts if they change.
         read_health: Given the settings file, returns the machine's current state.
         apply_settings: Called at the start and after each edit of the settings file.
+        has_reviewers: Whether its tokens can have the scope `review`.
     """
 
     title: str
@@ -106,6 +116,7 @@ class MachineApi:
     read_startup_settings: Callable[[Path], object]
     read_health: Callable[[Path], Health]
     apply_settings: Callable[[Path], None] | None = None
+    has_reviewers: bool = False
 
 
 def create_app(api: MachineApi, settings_file: Path) -> FastAPI:
@@ -252,6 +263,8 @@ def list_tokens(context: ContextDep, paging: PagingDep) -> ListPage[Token]:
 @policy.post("/v1/tokens", status_code=HTTPStatus.CREATED)
 def create_token(body: TokenRequest, context: ContextDep) -> NewToken:
     """Create a token. Its secret is shown only in this response."""
+    if body.scope is Scope.REVIEW and not context.request.app.state.api.has_reviewers:
+        raise bad_input("only a hospital has the scope review")
     token = context.store.create_token(body, context.token)
     context.audit(token.model_dump_json(exclude={"secret"}))
     return token

@@ -42,6 +42,7 @@ OPTIONAL_FILE_BODY = {"requestBody": {"required": False, "content": _BINARY}}
 FILE_RESPONSE: dict[str, Any] = {"response_class": Response, "responses": {200: {"content": _BINARY}}}
 """Options of an endpoint that returns a file."""
 
+_ROUTER_SCOPES = (Scope.READ, Scope.OPERATE, Scope.POLICY)
 _MAX_CONNECTIONS_PER_TOKEN = 64
 MAX_REQUESTS_PER_MINUTE = 6000
 _AUDIT_WAIT_S = 1.0
@@ -53,7 +54,12 @@ _STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409,
 
 def create_routers() -> tuple[APIRouter, ...]:
     """Return one router for each scope: `read`, `operate` and `policy`."""
-    return tuple(_create_router(scope, _ScopedRoute) for scope in Scope)
+    return tuple(_create_router(scope, _ScopedRoute) for scope in _ROUTER_SCOPES)
+
+
+def create_review_routers() -> tuple[APIRouter, ...]:
+    """Return routers like those of `create_routers`, which also admit the scope `review`."""
+    return tuple(_create_router(scope, _ReviewRoute) for scope in _ROUTER_SCOPES)
 
 
 def create_emergency_router() -> APIRouter:
@@ -70,11 +76,11 @@ def require_scope(token: Token, required: Scope, subject: str = "this") -> None:
         raise NotAllowedError(f"{subject} needs the scope {required}, but the token has {token.scope}")
 
 
-def _create_router(scope: Scope, route_class: type[JsonRoute]) -> APIRouter:
+def _create_router(scope: Scope, route_class: type["_ScopedRoute"]) -> APIRouter:
     return APIRouter(
         route_class=route_class,
         dependencies=[Security(_BEARER, scopes=[scope.value])],
-        tags=[f"Scope: {scope}"],
+        tags=[f"Scope: {scope}" + (" or review" if route_class.admits_reviewers else "")],
         responses={404: {}, 409: {}, 422: {}, 429: {}},
     )
 
@@ -134,6 +140,7 @@ class _ScopedRoute(JsonRoute):
     """Checks the token before the body is read, and writes an audit row before a change is made."""
 
     is_rate_limited = True
+    admits_reviewers = False
 
     def get_route_handler(self) -> _Handler:
         handle = partial(self._respond, super().get_route_handler())
@@ -164,7 +171,8 @@ class _ScopedRoute(JsonRoute):
         assert isinstance(security, params.Security) and security.scopes  # noqa: PT018
         if self.is_rate_limited:
             request.app.state.access.requests.require(str(token.id))
-        require_scope(token, Scope(security.scopes[0]))
+        if not (self.admits_reviewers and token.scope is Scope.REVIEW):
+            require_scope(token, Scope(security.scopes[0]))
         request.state.token = token
 
     async def _change(self, request: Request, context: AuditContext, handle: _Handler) -> Response:
@@ -193,6 +201,12 @@ class _ScopedRoute(JsonRoute):
             if (problem := to_problem_response(error)) is None:
                 raise
             return problem
+
+
+class _ReviewRoute(_ScopedRoute):
+    """Also admits the scope `review`."""
+
+    admits_reviewers = True
 
 
 class _EmergencyRoute(_ScopedRoute):

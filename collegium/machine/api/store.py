@@ -28,15 +28,20 @@ MAX_WRITE_TOKEN_DAYS = 90
 
 
 class Scope(StrEnum):
-    """The permissions of a token. Each scope includes those before it."""
+    """The permissions of a token.
+
+    `operate` includes `read`, and `policy` includes all. `review`, at a hospital, includes no other: it reads
+    what the review of a task needs, approves and refuses.
+    """
 
     READ = "read"
     OPERATE = "operate"
     POLICY = "policy"
+    REVIEW = "review"
 
     def includes(self, other: "Scope") -> bool:
         """Return whether a token with this scope may do what requires `other`."""
-        return list(Scope).index(self) >= list(Scope).index(other)
+        return self in (other, Scope.POLICY) or (self, other) == (Scope.OPERATE, Scope.READ)
 
 
 class TokenRequest(BaseModel):

@@ -28,6 +28,20 @@ from tests.support.waiting import until
 from tier_local.hospital import api as hospital
 
 TOKEN_OPERATIONS = {"list_tokens", "create_token", "revoke_token"}
+REVIEW_OPERATIONS = {
+    "get_own_token",
+    "get_status",
+    "list_tasks",
+    "review_task",
+    "approve_task",
+    "refuse_task",
+    "list_plugins",
+    "list_datasets",
+    "get_waiver",
+    "get_policy",
+    "list_egress",
+    "get_privacy_budget",
+}
 
 
 @pytest.fixture
@@ -92,6 +106,10 @@ def test_each_operation_needs_its_scope(api: MachineApi, policy_operations: set[
     }
     assert find(403, authorize(file, Scope.OPERATE)) == policy_operations | TOKEN_OPERATIONS
     assert find(403, {}) == set()
+    allowed = operations.keys() - find(403, authorize(file, Scope.REVIEW)) - {"get_liveness", "get_readiness"}
+    assert allowed == (REVIEW_OPERATIONS if api is hospital.API else set())
+    created = client.post("/v1/tokens", json={"name": "officer", "scope": "review"})
+    assert created.status_code == (201 if api is hospital.API else 422)
 
 
 def test_token_works_until_it_expires_or_is_revoked(

@@ -28,7 +28,8 @@ from tests.support.replies import decode_success
 from tier_local.data.records import RECORD_FILES, count_lines
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.api import API
-from tier_local.hospital.operations import Hospital, Registration
+from tier_local.hospital.datasets import Registration
+from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile

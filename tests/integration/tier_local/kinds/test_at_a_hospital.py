@@ -46,7 +46,7 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     assert site.hospital.withdraw([], [], [], patients, dry_run=False).records == 20
     assert [count(site, task).records for task in (table, series)] == [190, 50]
 
-    site.run("datasets", "--delete", "stays")
+    site.run("datasets", "--delete", "stays", "--revoke-tasks")
     assert is_failure(site.request(table, "train"))
     assert count(site, series).records == 50
 

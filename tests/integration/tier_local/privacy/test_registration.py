@@ -26,6 +26,7 @@ from tier_local.network import Network
 from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.rules import Rule
 from tier_local.runners.network_checks import network_checks
+from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -93,6 +94,73 @@ def test_an_old_task_does_not_get_the_records_of_a_new_one(
     site.run("approve", "--spec", pilot.file, "--dataset", "stays", "--yes", exit_code=3)
 
 
+def with_column(task: DraftedTask, name: str, **entry: Any) -> DraftedTask:
+    data = task.spec.data.model_dump(mode="json", by_alias=True)
+    data["dictionary"][name] = entry
+    return vary(task, f"other-{name}", data=data)
+
+
+def approve(site: Site, task: DraftedTask) -> tuple[int, str | None]:
+    """Approve a task for `stays` as a reviewer, and return the status and the error's code."""
+    store_offered_task(site.home / "state", task.spec)
+    url = f"/v1/tasks/{task.spec.digest}/approval?dataset=stays&use=statistics"
+    response = open_client(API, site.hospital.file).put(
+        url, headers=authorize(site.hospital.file, Scope.REVIEW)
+    )
+    return response.status_code, response.json().get("code")
+
+
+def test_a_second_task_cannot_drop_the_columns_of_the_first(
+    site: Site, private: DraftedTask, tmp_path: Path
+) -> None:
+    options = ["--epsilon=8", "--column=inputs=age,ward"]
+    narrow = DraftedTask(tmp_path / "narrow", "tabular-classification", PILOT_ROWS, options)
+    site.join(private, "stays")
+    assert approve(site, narrow) == (200, None)
+    client, url = (
+        open_client(API, site.hospital.file),
+        f"/v1/tasks/{narrow.spec.digest}/dataset?register=true",
+    )
+    response = client.post(url, content=private.rows.read_bytes())
+    assert (response.status_code, response.json()["code"]) == (409, "breaks_task")
+    assert all(each in response.text for each in (private.spec.digest, "lactate"))
+    operator = authorize(site.hospital.file, Scope.OPERATE)
+    assert client.post(f"{url}&keep_others=true", headers=operator).status_code == 403
+    assert register(site, PILOT_ROWS, "--spec", narrow.file, "--keep-others", exit_code=3) == "breaks_task"
+
+    register(site, PATIENT_ROWS, "--spec", private.file, "--keep-others")
+    assert [refusal(site, each) for each in (private, narrow)] == [None, None]
+    register(site, PATIENT_ROWS, "--spec", narrow.file, "--revoke-others")
+    assert approve(site, private) == (409, "dataset_unfit")
+    # As if the hospital had written the files itself.
+    shutil.rmtree(site.home / "dataset-checks")
+    assert [approve(site, each)[0] for each in (private, narrow)] == [409, 200]
+
+
+def test_a_further_task_must_agree_with_the_stored_values(site: Site, private: DraftedTask) -> None:
+    site.join(with_column(private, "lactate", type="number", unit="mmol/L"), "stays")
+    for name, entry in (
+        ("lactate", {"type": "number", "unit": "mg/dL"}),
+        ("age", {"type": "number", "constraints": {"maximum": 18}}),
+        ("ward", {"type": "string", "categories": ["1", "2", "3"]}),
+    ):
+        assert approve(site, with_column(private, name, **entry)) == (409, "dataset_unfit")
+    assert len(site.hospital.read_policy().grants) == 1
+
+
+def test_a_refresh_is_checked_against_the_other_tasks(
+    site: Site, private: DraftedTask, per_record: DraftedTask
+) -> None:
+    site.join(per_record, "stays")
+    site.approve(with_column(private, "age", type="number", constraints={"minimum": 35}).spec, "stays")
+    before = site.hospital.read_policy(), hash_record_files(site.home / "records/stays")
+    options = "--spec", private.file, "--dataset=stays", "--keep-others"
+    younger = [row | {"age": row["age"] - 15} for row in PILOT_ROWS]
+    assert register(site, younger, *options, "--one-row-per-person", exit_code=3) == "breaks_task"
+    assert register(site, PILOT_ROWS, *options, exit_code=3) == "breaks_task", "it ends the declaration"
+    assert (site.hospital.read_policy(), hash_record_files(site.home / "records/stays")) == before
+
+
 def test_a_waiver_covers_the_same_export_again_but_no_other(site: Site, pilot: DraftedTask) -> None:
     site.join(pilot, "stays", PILOT_ROWS)
     # As after a restore.
@@ -117,7 +185,10 @@ def test_a_waiver_in_advance_does_not_cover_files_that_were_copied_in(site: Site
 
 def test_a_deleted_data_set_leaves_nothing_to_its_successor(site: Site, pilot: DraftedTask) -> None:
     site.join(pilot, "stays")
-    site.run("datasets", "--delete", "stays")
+    assert open_client(API, site.hospital.file).delete("/v1/datasets/stays").status_code == 409
+    site.run("datasets", "--delete", "stays", exit_code=3)
+    assert refusal(site, pilot) is None
+    site.run("datasets", "--delete", "stays", "--revoke-tasks")
     policy = site.hospital.read_policy()
     assert (policy.grants, policy.datasets) == ({}, {})
 

@@ -1,0 +1,121 @@
+"""Checks of whether records that were stored for one task can serve another.
+
+Registration keeps only a task's columns, converted to its dictionary. So two things are compared with the
+other task: the stored values, and the task for which they were converted. No reason quotes a record.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from pydantic import BaseModel
+
+from contracts.digests import Digest
+from contracts.sanitize import quote, quote_all
+from contracts.task import TaskSpec
+from contracts.task.data import Data, is_builtin_kind
+from tier_local.data.mapping import ColumnMapping
+from tier_local.data.records import InvalidRecordError, Record, RecordReader
+
+
+class DatasetCheck(BaseModel):
+    """The result of the check with which a data set's records were registered."""
+
+    time_unix_s: int
+    task_name: str
+    columns: list[str]
+    rejected_rows: int
+    warnings: list[str]
+
+
+class Provenance(BaseModel):
+    """The origin of the records with this digest: the data section that they were converted to."""
+
+    records_digest: Digest
+    data: Data
+    names_patients: bool
+    check: DatasetCheck
+
+
+def find_conflicts(stored: Data, wanted: Data) -> Iterator[str]:
+    """Yield the reasons why no records that are converted for `stored` can serve `wanted`."""
+    if stored == wanted:
+        return
+    if _describe_encoding(stored) != _describe_encoding(wanted):
+        yield "the records are encoded for another kind of task, or with other options"
+        return
+    missing = set(wanted.columns) - set(stored.columns)
+    missing |= set(wanted.subgroup_columns) - {*stored.columns, *stored.subgroup_columns}
+    if missing:
+        yield f"the records lack the column(s) {quote_all(tuple(sorted(missing)))}"
+    for name in sorted(stored.dictionary.keys() & wanted.dictionary.keys()):
+        old, new = stored.dictionary[name], wanted.dictionary[name]
+        if old.unit and new.unit and old.unit != new.unit:
+            yield f"{quote(name)} is stored in {quote(old.unit)}, but needed in {quote(new.unit)}"
+        is_closed = bool(old.categories) and not old.allow_other
+        if lost := tuple(
+            each
+            for each in new.categories
+            if each in old.missing_values or (is_closed and each not in old.categories)
+        ):
+            yield f"{quote(name)} is stored without the categories {quote_all(lost)}"
+    has_same_target = stored.outcomes == wanted.outcomes
+    if has_same_target and stored.labels and (added := set(wanted.labels or ()) - set(stored.labels)):
+        yield f"the records are stored without the label(s) {quote_all(tuple(sorted(added)))}"
+
+
+def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance | None) -> list[str]:
+    """Return the reasons why a task cannot use stored records. A few unusable records are no reason.
+
+    Args:
+        spec: The task.
+        lines: The records, as JSON lines. They are read only if `provenance` does not settle the matter.
+        provenance: None if the hospital wrote the files itself.
+    """
+    if provenance is not None:
+        if spec.privacy and spec.privacy.unit == "patient" and not provenance.names_patients:
+            return ["the task protects patients, but the records name none"]
+        if provenance.data == spec.data:
+            return []
+        if conflicts := list(find_conflicts(provenance.data, spec.data)):
+            return conflicts
+    reader, records, reasons = RecordReader(spec.data), list[Record](), Counter[str]()
+    for line in lines:
+        try:
+            records.append(reader.record(line))
+        except InvalidRecordError as reason:
+            reasons[str(reason)] += 1
+    if reasons.total() > len(records):
+        return [f"most records are unusable ({reasons.most_common(1)[0][0]})"]
+    return _find_contradictions(spec.data, records, provenance)
+
+
+def _find_contradictions(data: Data, records: Iterable[Record], provenance: Provenance | None) -> list[str]:
+    checked = provenance.data.dictionary if provenance else {}
+    names = [name for name, column in data.dictionary.items() if checked.get(name) != column]
+    if not names or _has_own_encoding(data):
+        return []
+    # Imported late, because it loads PyArrow.
+    from tier_local.data.dictionary_check import DictionaryCheck
+
+    # Whoever wrote the files may have confirmed unusual values, and has no other way to do so.
+    check = DictionaryCheck(data, dict.fromkeys(names, ColumnMapping(confirmed=provenance is None)))
+    for number, record in enumerate(records, 1):
+        cells = {**(record.subgroup_fields or {}), **(record.fields or {})}
+        try:
+            check.convert({name: cells[name] for name in names if name in cells}, f"record {number}")
+        except InvalidRecordError as reason:
+            return [str(reason)]
+    return check.review()[0]
+
+
+def _has_own_encoding(data: Data) -> bool:
+    """Return whether the kind's options decide how cells are stored, as a window does for pixels."""
+    from tier_local.data.image_scale import IMAGE_KINDS
+
+    return data.kind in IMAGE_KINDS or not is_builtin_kind(data.kind)
+
+
+def _describe_encoding(data: Data) -> object:
+    return (
+        data.model_dump(include={"kind", "options"}) if _has_own_encoding(data) else data.tags.record_format
+    )
