@@ -74,6 +74,10 @@ class Client(Session):
         """Return the governance action with this digest."""
         return parse_response(GovernanceActionResponse, self.get(f"/v1/governance-actions/{digest}"))
 
+    def action_spec(self, digest: str) -> bytes:
+        """Return the JSON spec of the task that an action creates. Compare its digest after parsing it."""
+        return self.send("GET", f"/v1/governance-actions/{digest}/spec").content
+
     def submit_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
         """Send a governance action to the hub, with the council signatures collected so far."""
         return self._post(GovernanceActionResponse, "/v1/governance-actions", file.model_dump(mode="json"))

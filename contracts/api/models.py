@@ -143,7 +143,8 @@ class ModelResponse(ResponseModel):
     """The aggregate adapter of a final round. Download it as the artifact `digest`.
 
     `is_latest` is true if the task's next round would start from it. `trained_by` lists the networks whose
-    proposals were accepted in its round. `evaluation` is the one on the largest test set.
+    proposals were accepted in any of the task's rounds that it descends from. `evaluation` is the one on the
+    largest test set.
     """
 
     digest: str
@@ -168,7 +169,10 @@ class AncestorResponse(ResponseModel):
 
 
 class ContributionResponse(ResponseModel):
-    """An accepted proposal in a model's lineage."""
+    """An accepted proposal in a model's lineage.
+
+    `effect_micronats` is the median of the other voters' scores, or the score of the only other voter.
+    """
 
     round: int
     node: str

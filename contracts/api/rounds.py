@@ -25,7 +25,10 @@ WorkingPhase = Literal["training", "opening", "committing", "revealing", "attest
 
 
 class ProposalResponse(ResponseModel):
-    """An opened proposal. `standing` and `effect_micronats` are null until the votes are tallied."""
+    """An opened proposal. `standing` and `effect_micronats` are null until the votes are tallied.
+
+    The effect is the one on chain, which is 0 if only one voter judges the proposal. `votes` has its score.
+    """
 
     node: AddressText
     adapter_digest: Digest

@@ -16,6 +16,7 @@ from contracts.protocol.settlement import count_tolerated_dishonest
 from contracts.sanitize import describe_validation_error
 
 DAY_S = 86_400
+MIN_SEATS = 2
 MAX_ROUNDS = 1_000
 MAX_VOTERS = 64
 MAX_SEATS = 256
@@ -114,7 +115,7 @@ class Terms(BaseModel):
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     proposers: Annotated[int, Field(ge=2, le=MAX_PROPOSERS)]
     voters: Annotated[int, Field(ge=3, le=MAX_VOTERS)]
-    min_seats: Annotated[int, Field(ge=2, le=MAX_SEATS)]
+    min_seats: Annotated[int, Field(ge=MIN_SEATS, le=MAX_SEATS)]
     tolerance_micronats: Annotated[int, Field(ge=0, le=MAX_TOLERANCE_MICRONATS)]
     early_stopping_rounds: Annotated[int, Field(ge=0, le=MAX_ROUNDS)]
     min_improvement_micronats: Annotated[int, Field(ge=0, le=MAX_IMPROVEMENT_MICRONATS)]
@@ -253,8 +254,8 @@ class Terms(BaseModel):
             f"{format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
             f"{format_duration(self.attesting_s)} to attest the result.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
-            f"that it increases the loss by no more than {_format_nats(self.tolerance_micronats)} nats per "
-            "token (less in a classifier's late rounds); a tie between two of them accepts it only if one "
+            f"that it increases the loss by no more than {_format_nats(self.tolerance_micronats)} nats "
+            "(less in a classifier's late rounds); a tie between two of them accepts it only if one "
             "measured a gain.",
             "A final round has 1,000 points in equal shares for its proposers: an accepted adapter earns its "
             "share unless its network owes a vote, and one that a majority refuses costs as much.",

@@ -6,7 +6,7 @@ Each dataclass mirrors the Solidity struct of the same name, in field order. Uns
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from eth_abi.abi import decode
 from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types, get_abi_output_types
@@ -20,6 +20,7 @@ from contracts.protocol.terms import Terms
 from contracts.sanitize import sanitize_excerpt
 
 _T = TypeVar("_T")
+EndReason = Literal["completed", "stopped_early", "cancelled", "expired"]
 MAX_VIEW_RESULT_BYTES = 128 << 10
 """Limit on a view's return data.
 
@@ -69,6 +70,19 @@ class TaskView:
     def is_over(self) -> bool:
         """Whether the task has ended, so that no round is open or can be requested."""
         return self.ended_unix_s != 0
+
+    def explain_end(self, last_round: "RoundView | None") -> EndReason | None:
+        """Return why the task ended, given its last closed round, or None if it is not over."""
+        if not self.is_over:
+            return None
+        if self.is_cancelled:
+            return "cancelled"
+        if self.rounds_played == self.terms.rounds:
+            return "completed"
+        # `stagnant_rounds` does not tell, because voiding a round resets it even after the end.
+        if last_round is None or last_round.phase is Phase.ABORTED:
+            return "expired"
+        return "stopped_early" if last_round.closed_unix_s == self.ended_unix_s else "expired"
 
 
 @dataclass(frozen=True)

@@ -27,6 +27,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.digests import is_digest
 from contracts.protocol.messages import Approval, Revocation
+from contracts.protocol.views import EndReason
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from contracts.validation.results import Validation
@@ -95,6 +96,8 @@ class TaskSummary(BaseModel):
 
     task: int
     status: Literal["pending", "approved", "refused", "over"]
+    end_reason: EndReason | None
+    is_paused: bool
     spec_digest: str
     terms_digest: str
     rounds: int
@@ -221,9 +224,12 @@ class Node:
             status = "approved"
         elif self._get_refusal_file(task).exists():
             status = "refused"
+        last_round = chain.round(task, state.rounds_closed) if state.is_over and state.rounds_closed else None
         return TaskSummary(
             task=task,
             status=status,
+            end_reason=state.explain_end(last_round),
+            is_paused=state.is_paused and not state.is_over,
             spec_digest=state.terms.spec_digest,
             terms_digest=state.terms.digest,
             rounds=state.terms.rounds,

@@ -1,8 +1,8 @@
 """`collegium council`: council members review and sign governance actions on their own machines.
 
 The hub may be compromised, so `show` and `sign` never contact it. They validate an action against the
-member's own deployment file and clock, and describe it from the signed fields alone. Payments go directly
-to the chain.
+member's own deployment file and clock, and describe it from the signed fields and the task spec whose
+digest they hold. Payments go directly to the chain.
 """
 
 import json
@@ -34,6 +34,7 @@ from contracts.protocol.governance_actions import (
     parse_call,
 )
 from contracts.protocol.signatures import derive_address, new_private_key
+from contracts.sanitize import sanitize_line
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import (
     TaskOption,
@@ -46,6 +47,7 @@ from orchestrator.cli.inputs import (
 from orchestrator.cli.waiting import Wait, action_line, action_result
 
 if TYPE_CHECKING:
+    from contracts.task import TaskSpec
     from orchestrator.governance.council.payer import Payer
 
 app = CommandGroup(help="Governance actions. Each needs the signatures of k of the n council members.")
@@ -62,6 +64,9 @@ PayerOption = Annotated[
 FileArgument = Annotated[Path, typer.Argument(help="A governance action file.")]
 DigestArgument = Annotated[str, typer.Argument(help="The action's digest.")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")]
+SpecOption = Annotated[
+    Path | None, typer.Option(help="The spec of a new task, to show its name and purpose.")
+]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 
@@ -126,16 +131,17 @@ def show(
     typed_data: Annotated[
         bool, typer.Option("--typed-data", help="Print the EIP-712 typed data for a wallet to sign.")
     ] = False,
+    spec: SpecOption = None,
 ) -> CommandResult:
     """Describe what a governance action does and who has signed it. Works offline."""
     action_file = _validate(_read(file), deployment)
-    action = action_file.action
+    action, text = action_file.action, _describe(action_file, read_file(spec) if spec else None)
     data = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
     if typed_data:
         # Keep stdout valid JSON, so that it can be piped to a wallet.
-        print_status(_describe(action_file))
+        print_status(text)
         return CommandResult(data, json.dumps(action.typed_data(), indent=2))
-    return CommandResult(data, _describe(action_file))
+    return CommandResult(data, text)
 
 
 @app.result_command("sign")
@@ -146,14 +152,16 @@ def sign(
     member: Annotated[str | None, typer.Option(help="Your wallet's address, instead of --key-file.")] = None,
     signature: Annotated[str | None, typer.Option(help="The wallet's signature of the typed data.")] = None,
     yes: YesOption = False,
+    spec: SpecOption = None,
 ) -> CommandResult:
     """Show an action, ask for confirmation, and add your signature to its file. Works offline."""
     action_file = _validate(_read(file), deployment)
+    text = _describe(action_file, read_file(spec) if spec else None)
     if key_file is None and member and signature:
         return _write(file, action_file.with_signature(parse_address(member), signature.lower()))
     if key_file is None or member or signature:
         raise bad_input("pass either --key-file, or --member and --signature", "bad_usage")
-    return _write(file, _confirm_and_sign(action_file, key_file, yes))
+    return _write(file, _confirm_and_sign(action_file, text, key_file, yes))
 
 
 @app.result_command("approve")
@@ -167,7 +175,9 @@ def approve(
 ) -> CommandResult:
     """Fetch actions from the hub, and submit your signatures once you have confirmed them all."""
     files = [_validate(_fetch(api, digest), deployment) for digest in digests]
-    signed = [_confirm_and_sign(file, key_file, yes) for file in files]
+    signed = [
+        _confirm_and_sign(file, _describe(file, _fetch_spec(api, file)), key_file, yes) for file in files
+    ]
     submitted = [api.submit_action(file) for file in signed]
     results = [action_result(api, action, wait_s) for action in submitted]
     if len(results) == 1:
@@ -210,9 +220,21 @@ def list_actions(
 
 
 @app.result_command("fetch")
-def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> CommandResult:
+def fetch(
+    digest: DigestArgument,
+    out: OutOption,
+    api: Hub,
+    spec_out: Annotated[
+        Path | None, typer.Option(help="Also write the spec of a new task to this file.")
+    ] = None,
+) -> CommandResult:
     """Download an action from the hub to a file, and verify its digest."""
-    return _write(out, _fetch(api, digest))
+    file = _fetch(api, digest)
+    if spec_out is not None:
+        spec = _parse_spec(file, api.action_spec(digest))
+        with translate_file_errors(spec_out):
+            atomic_write(spec_out, spec.canonical_bytes())
+    return _write(out, file)
 
 
 @app.result_command("submit")
@@ -265,9 +287,34 @@ def _fetch(api: Hub, digest: str) -> GovernanceActionFile:
     return action_file
 
 
-def _confirm_and_sign(action_file: GovernanceActionFile, key_file: Path, yes: bool) -> GovernanceActionFile:
+def _fetch_spec(api: Hub, file: GovernanceActionFile) -> bytes | None:
+    return api.action_spec(file.action.digest) if isinstance(file.action.call, CreateTask) else None
+
+
+def _parse_spec(file: GovernanceActionFile, data: bytes) -> "TaskSpec":
+    """Parse a task spec, and require that the action's terms name it."""
+    from contracts.task import TaskSpec
+
+    call, spec = file.action.call, TaskSpec.parse(data)
+    if not isinstance(call, CreateTask) or call.terms.spec_digest != spec.digest:
+        raise CommandError(f"the action creates no task with the spec {spec.digest}", code="wrong_bytes")
+    return spec
+
+
+def _describe_task(file: GovernanceActionFile, spec_json: bytes | None) -> Iterator[str]:
+    if spec_json is not None:
+        spec = _parse_spec(file, spec_json)
+        yield sanitize_line(f"Task: {spec.name} ({spec.data.kind})")
+        yield sanitize_line(f"Purpose, as stated by its author: {spec.purpose or 'none'}")
+    elif isinstance(file.action.call, CreateTask):
+        yield "Pass --spec to see the task's name and purpose."
+
+
+def _confirm_and_sign(
+    action_file: GovernanceActionFile, description: str, key_file: Path, yes: bool
+) -> GovernanceActionFile:
     private_key = _read_private_key(key_file)
-    print_status(_describe(action_file))
+    print_status(description)
     if not yes:
         print_status("A signature cannot be revoked. Type yes to sign:")
         if sys.stdin.readline().strip().lower() != "yes":
@@ -283,14 +330,21 @@ def _validate(action_file: GovernanceActionFile, deployment: Path) -> Governance
     return action_file
 
 
-def _describe(file: GovernanceActionFile) -> str:
+def _describe(file: GovernanceActionFile, spec_json: bytes | None) -> str:
     signers = (
         f"Signed by the key of {each}."
         if file.is_signed_by_key(each)
         else f"NOT verified: the signature of {each}."
         for each in file.signatures
     )
-    return "\n".join((f"Governance action {file.action.digest}", *file.action.describe(), *signers))
+    return "\n".join(
+        (
+            f"Governance action {file.action.digest}",
+            *_describe_task(file, spec_json),
+            *file.action.describe(),
+            *signers,
+        )
+    )
 
 
 def _write(out: Path, file: GovernanceActionFile) -> CommandResult:

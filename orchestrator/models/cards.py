@@ -26,7 +26,10 @@ def render_markdown(card: ModelCardResponse) -> str:
     model = card.model
     facts = (
         ("kind", card.kind),
-        ("base model", f"{card.base_model}, {card.base_model_digest}"),
+        (
+            "base model",
+            "none" if card.base_model == "none" else f"{card.base_model}, {card.base_model_digest}",
+        ),
         ("method", card.method if card.rank is None else f"{card.method}, rank {card.rank}"),
         ("size", f"{card.adapter_bytes} bytes"),
         ("task spec", card.spec_digest),
@@ -62,7 +65,7 @@ def render_markdown(card: ModelCardResponse) -> str:
     )
     paragraphs = (
         f"# Model {model.digest}",
-        f"The adapter that round {model.round} of task {model.task} ({model.task_name or 'unnamed'}) "
+        f"The model that round {model.round} of task {model.task} ({model.task_name or 'unnamed'}) "
         "ended with.",
         _table(("what", "value"), facts),
         "## Validation",
@@ -70,7 +73,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         "## Lineage",
         _table(("round", "model", "proposals", "accepted"), lineage),
         "## Contributions that were accepted",
-        _table(("round", "network", "adapter", "effect (micronats)"), contributions),
+        _table(("round", "network", "proposal", "effect (micronats)"), contributions),
         "## What each network added",
         _table(("network", "rounds proposed", "rounds accepted", "sum of effects (micronats)"), networks),
         "## Data, as last reported by the networks",

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from collegium.web.errors import ConflictError, NotFoundError
 from collegium.web.keyset import Key, Page
@@ -117,6 +117,7 @@ def build_model_card(
         [state],
         {each.digest: EvaluationResponse.from_source(each) for each in results[:1]},
         {(state.task, digest): ValidationSummaryResponse.model_validate(stored.summary)} if stored else {},
+        ancestors,
     )
     limits: dict[CardLimitation, bool] = {
         "recalibrated": model.validation is not None and model.validation.is_recalibrated,
@@ -153,7 +154,12 @@ def build_model_card(
             ),
         ),
         contributions=tuple(
-            ContributionResponse.from_source(proposal, round=each.round, node_name=names.get(proposal.node))
+            ContributionResponse.from_source(
+                proposal,
+                round=each.round,
+                node_name=names.get(proposal.node),
+                effect_micronats=each.get_measured_effect(proposal),
+            )
             for each in ancestors
             for proposal in each.accepted
         ),
@@ -202,7 +208,9 @@ def _contributors(
     by_node: defaultdict[str, dict[int, ProposalState]] = defaultdict(dict)
     for state in rounds:
         for proposal in state.proposals:
-            by_node[proposal.node][state.round] = proposal
+            by_node[proposal.node][state.round] = replace(
+                proposal, effect_micronats=state.get_measured_effect(proposal)
+            )
     for node in sorted(by_node, key=str.lower):
         accepted = {n: each for n, each in by_node[node].items() if each.standing is Standing.ACCEPTED}
         last = max(accepted, default=None)
@@ -222,9 +230,16 @@ def _model_views(
     states: Sequence[RoundState],
     evaluations: dict[str, EvaluationResponse] | None = None,
     validations: dict[tuple[int, str], ValidationSummaryResponse] | None = None,
+    ancestors: Sequence[RoundState] | None = None,
 ) -> list[ModelResponse]:
     tasks = unit[ProjectionRepository].get_tasks({state.task for state in states})
-    nodes = {proposal.node for state in states for proposal in state.proposals}
+    if ancestors is None:
+        ancestors = [each for task in tasks for each in unit[ProjectionRepository].final_rounds(task)]
+    first_rounds: defaultdict[int, dict[str, int]] = defaultdict(dict)
+    for ancestor in ancestors:
+        for proposal in ancestor.accepted:
+            first_rounds[ancestor.task].setdefault(proposal.node, ancestor.round)
+    nodes = {node for by_node in first_rounds.values() for node in by_node}
     names = unit[NameRepository].get_names(nodes | {task.terms.spec_digest for task in tasks.values()})
     if evaluations is None:
         evaluations = unit[EvaluationRepository].largest_by_digest(
@@ -240,7 +255,9 @@ def _model_views(
             finished_unix_s=state.closed_unix_s,
             is_latest=tasks[state.task].parent_digest == state.aggregate_digest,
             trained_by=[
-                NetworkResponse.from_source(each, node_name=names.get(each.node)) for each in state.accepted
+                NetworkResponse(node=node, node_name=names.get(node))
+                for node in sorted(first_rounds[state.task], key=str.lower)
+                if first_rounds[state.task][node] <= state.round
             ],
             evaluation=evaluations.get(state.aggregate_digest or ""),
             validation=validations.get((state.task, state.aggregate_digest or "")),

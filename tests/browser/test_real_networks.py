@@ -111,7 +111,7 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_exported(
     follow(admin, "Models", "by-hand, round 1")
     with run.copy.admin() as api:
         final = api.get("/v1/tasks/2/rounds/1").json()
-    assert file_digest(download_file(admin, re.compile("^Adapter"), tmp_path)) == final["aggregate_digest"]
+    assert file_digest(download_file(admin, re.compile("^Weights"), tmp_path)) == final["aggregate_digest"]
     follow(admin, "by-hand")
     run.collegium(
         *("verify", "--bundle", download_file(admin, "Evidence bundle", tmp_path), "--task", "2"),

@@ -325,7 +325,7 @@ def test_an_admin_compares_models_exports_one_and_prints_the_report(
     expect_text(admin, message("summary-compare-differs", name="Round 2", points="30.0"))
     expect(admin.get_by_role("row", name="skin")).to_contain_text("Better")
     follow(admin, "Round 2")
-    adapter = download_file(admin, re.compile("^Adapter"), consortium.folder)
+    adapter = download_file(admin, re.compile("^Weights"), consortium.folder)
     assert file_digest(adapter) == consortium.world.views.round(1, 2).aggregate_digest
     follow(admin, "wards", "Record of processing activities")
     expect_text(admin, "Suggests a ward for a referral.")

@@ -154,7 +154,14 @@ def test_task_is_created_and_approved_through_the_hub(
             )
         assert [each["action"] for each in run("council list --status waiting")["items"]] == [digest]
         assert_fails(f"{create} --term round=7", 2, "terms.round")
-        run(f"council fetch {digest} --out a.json")
+        run(f"council fetch {digest} --out a.json --spec-out spec.json")
+        spec = make_spec(DEFAULT_TERMS.initial_adapter_digest)
+        for command in (f"approve {digest}", "sign a.json --spec spec.json"):
+            assert f"Task: {spec.name} " in invoke(f"council {command} --key-file a").stderr
+        other = spec.model_copy(update={"purpose": "Something harmless."}).canonical_bytes()
+        with monkeypatch.context() as patched:
+            patched.setattr(Client, "action_spec", lambda *_: other)
+            assert_fails(f"council approve {digest} --key-file a --yes", 1, "no task with the spec")
         run("council sign a.json --key-file a --yes")
         assert_fails("council submit a.json --wait --timeout-s 0", 4, digest)
         assert_fails(f"council approve {digest} --key-file c", 3, "nothing was signed")

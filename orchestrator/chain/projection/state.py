@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from contracts.api.tasks import TaskStatus
 from contracts.protocol.improvement import RoundImprovement
+from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import MAX_IDLE_S, Terms
@@ -272,6 +273,19 @@ class RoundState(Projected):
     def get_vote(self, node: str) -> VoteState | None:
         """Return the node's vote in this round, or None if it has not submitted the vote's hash."""
         return next((vote for vote in self.votes if vote.node == node), None)
+
+    def get_measured_effect(self, proposal: ProposalState) -> int | None:
+        """Return the loss reduction that the other voters measured, in micronats, or None if there is none.
+
+        The effect on chain is 0 by definition if only one voter judges a proposal. This returns its score.
+        """
+        judges = [voter for voter in self.voters if voter != proposal.node]
+        if proposal.effect_micronats is None or len(judges) != 1:
+            return proposal.effect_micronats
+        if (vote := self.get_vote(judges[0])) is None or vote.scores_micronats is None:
+            return None
+        score = vote.scores_micronats[self.proposals.index(proposal)]
+        return None if score in (BROKEN_SCORE, UNAVAILABLE_SCORE) else score
 
     def submitters(self, phase: Phase) -> set[str]:
         """Return the nodes whose message for the given phase is on chain."""

@@ -11,6 +11,7 @@ from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
+from contracts.protocol.terms import MIN_SEATS
 from contracts.task.tags import get_tags
 from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.governance.drafts.rules import InvalidDraftError, list_unused_fields, parse_draft_form
@@ -61,6 +62,7 @@ def draft_task(
     The last step stores the task spec and drafts the governance action that creates the task.
     """
     drafts = ctx.services[DraftService]
+    members = ctx.list_members()
     if ctx.request.method == "GET":
         begun = (
             drafts.draft_from_task(like, start_from)
@@ -68,6 +70,7 @@ def draft_task(
             else TaskDraft.model_construct(name="", task_template="", kind="choices")
         )
         step, go, values = _NAMES[0], "show", begun.model_dump(mode="json")
+        values["min_seats"] = min(begun.min_seats, max(MIN_SEATS, len({each.group for each in members})))
     else:
         step, go = ctx.form.get("step", ""), ctx.form.get("go", "next")
         values = _merge_step(ctx, step)
@@ -103,7 +106,7 @@ def draft_task(
         "task_templates": templates,
         "statistics": {each.node: each for each in statistics},
         "total": DatasetStatistics.total([each.statistics for each in statistics]),
-        "members": ctx.list_members(),
+        "members": members,
         "has_treasury": ctx.services[Deployment].treasury is not None,
     }
     if go == "create" and draft is not None and problem is None:

@@ -43,6 +43,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
             task=found,
             **load_spec_context(ctx, found),
             round=build_round_responses(unit, [state], ctx.services.clock)[0],
+            effects={each.node: state.get_measured_effect(each) for each in state.proposals},
             absences=load_absences(unit, state),
             communication=load_communication(unit, task, round_number, round_number),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},

@@ -63,7 +63,7 @@ error-not_found = Der angeforderte Eintrag wurde nicht gefunden.
 error-conflict = Die Anfrage widerspricht dem aktuellen Zustand.
 error-unavailable = Der Dienst ist vorübergehend nicht verfügbar.
 error-webhook_refused = An diese URL können keine Webhooks zugestellt werden.
-error-initial_adapter_is_affected = Der initiale Adapter dieser Aufgabe wurde mit den widerrufenen Datensätzen trainiert.
+error-initial_adapter_is_affected = Das initiale Modell dieser Aufgabe wurde mit den widerrufenen Datensätzen trainiert.
 
 ## confirm.html
 
@@ -343,7 +343,7 @@ summary-decisions-of-others = <strong>{ $n ->
 summary-training = { $n ->
         [one] 1 Klinikverbund trainiert
        *[other] { $n } Klinikverbünde trainieren
-    } ein Sprachmodell. Patientendaten bleiben in den Kliniken.
+    } ein gemeinsames Modell. Patientendaten bleiben in den Kliniken.
 summary-idle = Derzeit läuft keine Runde.
 summary-no-task = Noch keine Aufgaben.
 summary-no-network = Noch ist kein Verbund beigetreten.
@@ -517,11 +517,11 @@ summary-model-not-evaluated = <strong>Dieses Modell wurde nicht evaluiert.</stro
 summary-model-withdrawn = Es beruht auf Datensätzen, deren Einwilligung widerrufen wurde.
 research-only = Nur für die Forschung, nicht für den klinischen Einsatz.
 compare-with-parent = Mit Vorgänger vergleichen
-compare-with-initial = Mit initialem Adapter vergleichen
+compare-with-initial = Mit initialem Modell vergleichen
 model-card = Modellkarte
 purpose = Zweck
 components = Bestandteile
-components-value = { $base } mit einem Adapter von { $size } ({ $method })
+components-value = { $base } mit { $size } trainierten Gewichten ({ $method })
 accuracy-with-interval = { $accuracy } (95-%-Konfidenzintervall: { $low } bis { $high })
 rounds-of-task = { $n ->
         [one] 1 finale Runde
@@ -534,13 +534,13 @@ contributions-hint = in den Runden dieses Modells; Anzahl der Kliniken und Daten
 total-effect = Gesamteffekt (Nats)
 by-stratum = Ergebnisse nach Stratum
 download = Download
-download-adapter = Adapter ({ $size })
+download-adapter = Gewichte ({ $size })
 download-spec = Aufgabenspezifikation
 how-to-export = Laden Sie diese Dateien in einen Ordner und führen Sie diesen Befehl aus, um das Modell für andere Werkzeuge zu exportieren.
 summary-model-metric = <strong>{ $metric } auf { $n } Testdatensätzen.</strong>
 metric = Metrik
 how-to-use = Laden Sie diese Dateien in einen Ordner und führen Sie diesen Befehl aus, um mit dem Modell zu chatten. <code>collegium export</code> exportiert es für andere Werkzeuge.
-checksum-hint = Zur Prüfung des Adapters muss <code>sha256sum</code> Folgendes ausgeben:
+checksum-hint = Zur Prüfung der Gewichte muss <code>sha256sum</code> Folgendes ausgeben:
 base-model-digest = Hash des Basismodells
 lineage = Herkunft
 limitation-reports_unchecked = Die Angaben der Verbünde zu ihren Daten sind nicht überprüft.
@@ -550,7 +550,7 @@ limitation-aggregates_unchecked = Der Hub hat nicht jede Runde dieses Modells na
 limitation-no_differential_privacy = Die Aufgabe hat keine Differential Privacy; das Modell kann daher Datensätze preisgeben.
 limitation-reports_missing = Die Trainingsberichte einiger Verbünde sind nicht lesbar.
 limitation-not_validated = Kein Verbund hat das Modell an seinen Testpersonen validiert.
-limitation-recalibrated = Der Adapter allein liefert falsch kalibrierte Risiken. Legen Sie <code>validation.json</code> daneben, damit Vorhersagen und Exporte die Rekalibrierung anwenden.
+limitation-recalibrated = Die Modelldatei allein liefert falsch kalibrierte Risiken. Legen Sie <code>validation.json</code> daneben, damit Vorhersagen und Exporte die Rekalibrierung anwenden.
 
 ## Validation
 
@@ -617,9 +617,9 @@ metric-hint-oe_ratio = ideal ist 1
 
 ## models/compare.html
 
-initial-adapter = Initialer Adapter
+initial-adapter = Initiales Modell
 versus = { $b } vs. { $a }
-summary-compare-choose = Wählen Sie in der Liste zwei Modelle aus, oder eines für den Vergleich mit dem initialen Adapter seiner Aufgabe.
+summary-compare-choose = Wählen Sie in der Liste zwei Modelle aus, oder eines für den Vergleich mit dem initialen Modell seiner Aufgabe.
 summary-compare-differs = <strong>{ $name } ist um { $points } Prozentpunkte genauer.</strong> Der Unterschied ist statistisch signifikant.
 summary-compare-alike = <strong>Kein signifikanter Unterschied.</strong> Die Genauigkeit weicht um { $points } Prozentpunkte ab.
 summary-compare-same_test_set = <strong>Der Loss des neueren Modells weicht um { $change } ab (niedriger ist besser).</strong> Ob das signifikant ist, kann der Hub nicht prüfen.
@@ -757,8 +757,8 @@ site-fix-model_missing = Laden Sie es in der Klinik mit <code>collegium hospital
 site-fix-failed = <code>collegium hospital doctor</code> führt in der Klinik einen kleinen Testlauf aus.
 site-fix-certificate_expiring = Beantragen Sie in der Klinik mit <code>collegium hospital renew</code> ein neues.
 egress-update = { $n ->
-        [one] 1 Adapter-Update
-       *[other] { $n } Adapter-Updates
+        [one] 1 Modell-Update
+       *[other] { $n } Modell-Updates
     }
 egress-metrics = { $n ->
         [one] 1 Satz
@@ -818,7 +818,7 @@ published-proposals = Veröffentlichte Vorschläge
 published-proposals-stay = Die Vorschläge des Verbunds in diesen Runden wurden möglicherweise mit den Datensätzen trainiert. Jedes Mitglied kann die angenommenen und alle daraus berechneten Aggregate weiterhin herunterladen. Die übrigen löscht der Hub nach der Einspruchsfrist.
 impact = Auswirkungen
 last-unaffected-model = Letztes nicht betroffenes Modell
-only-initial-adapter = Nur der initiale Adapter der Aufgabe
+only-initial-adapter = Nur das initiale Modell der Aufgabe
 continue-hint = Mit dem letzten Modell fortsetzen, das nicht mit den Datensätzen trainiert wurde.
 draft-follow-up = Folgeaufgabe entwerfen
 retrain-hint = Von Beginn an neu trainieren. Die Klinik schließt die Datensätze aus.
@@ -944,7 +944,7 @@ resubmit = Erneut senden
 ## sign_in/login.html
 
 sign-in = Anmelden
-summary-sign-in = Föderiertes Fine-Tuning für Klinikverbünde. Patientendaten bleiben in den Kliniken.
+summary-sign-in = Föderiertes Lernen für Klinikverbünde. Patientendaten bleiben in den Kliniken.
 sign-in-sso = Mit SSO anmelden
 passkey-failed = Der Browser hat keinen Passkey bereitgestellt. Versuchen Sie es erneut.
 sign-in-passkey = Mit Passkey anmelden
@@ -968,7 +968,7 @@ workload-value = Bis zu { $rounds ->
     }. Werden Sie ausgelost, haben Sie bis zu { $training } für das Training und { $scoring } für die Bewertung.
 data-used = Verwendete Daten
 data-used-value = Jede Klinik trainiert pro Runde mit bis zu { $n } ihrer Datensätze. Zurückgehaltene Datensätze dienen der Bewertung fremder Vorschläge.
-data-egress-value = Pro Runde: ein Adapter von { $size } für Ihren gesamten Verbund, Trainingsmetriken und Scores. Ein Adapter kann Informationen über die Datensätze preisgeben; Differential Privacy begrenzt das, und die Richtlinie einer Klinik kann sie verlangen.
+data-egress-value = Pro Runde: ein Modell-Update von { $size } für Ihren gesamten Verbund, Trainingsmetriken und Scores. Ein Update kann Informationen über die Datensätze preisgeben; Differential Privacy begrenzt das, und die Richtlinie einer Klinik kann sie verlangen.
 approved-so-far = Bisher { $n ->
         [one] hat 1 Verbund
        *[other] haben { $n } Verbünde
@@ -979,7 +979,7 @@ how-to-approve = Um zuzustimmen, führen Sie diesen Befehl auf dem Server Ihres 
 decline-reason = Grund der Ablehnung
 decline-hint = Sichtbar für Administratoren und Auditoren des Konsortiums, nicht für andere Verbünde.
 decline = Ablehnen
-summary-approval-requested = <strong>Ihre Kliniken würden einen Adapter mit ihren Datensätzen trainieren und Vorschläge anderer Verbünde bewerten.</strong> Keine Datensätze verlassen die Kliniken.
+summary-approval-requested = <strong>Ihre Kliniken würden ein Modell mit ihren Datensätzen trainieren und Vorschläge anderer Verbünde bewerten.</strong> Keine Datensätze verlassen die Kliniken.
 summary-approval-approved = <strong>Ihr Verbund hat dieser Aufgabe zugestimmt.</strong>
 summary-approval-declined = <strong>Sie haben diese Aufgabe abgelehnt.</strong> Sie können später noch zustimmen.
 summary-approval-over = <strong>Diese Aufgabe ist beendet.</strong> Es ist nichts zu tun.
@@ -1032,12 +1032,12 @@ n-required = { $n } erforderlich
 ## tasks/new.html
 
 summary-draft = Definieren Sie die Aufgabe in sechs Schritten. Das Training beginnt erst, wenn der Rat signiert hat und die Verbünde zugestimmt haben.
-summary-draft-no-template = <strong>Noch keine Aufgabenvorlagen.</strong> Fügen Sie mit diesem Befehl für jedes Basismodell eine hinzu.
+summary-draft-no-template = <strong>Noch keine Aufgabenvorlagen.</strong> Erstellen Sie eine aus einem Entwurf beliebiger Art oder aus einem Sprachmodell.
 step-model-hint = Eine Vorlage legt das Modell fest, und welche seiner Gewichte die Verbünde trainieren.
 starts-from = Diese Aufgabe baut auf einem früheren Modell auf. Jede Klinik muss dieses Modell akzeptieren, wenn sie der Aufgabe zustimmt.
 name-hint = Kleinbuchstaben, Ziffern und Bindestriche. Für alle sichtbar.
 same-as-earlier-task = Wie in der früheren Aufgabe
-task-template-hint = Adapter von { $size } ({ $method }), bis zu { $tokens } Tokens pro Beispiel.
+task-template-hint = { $size } trainierte Gewichte ({ $method }), bis zu { $tokens } Tokens pro Beispiel.
 module-template-hint = { $kind }, mit { $size } trainierten Gewichten.
 template-records-hint = Die Vorlage legt die Datensätze fest. Jede Klinik ordnet ihre eigenen Spalten diesen zu.
 kind-template = Wie in der Vorlage: Die folgenden Felder werden nicht verwendet
@@ -1081,7 +1081,7 @@ preview-example = Vorschau des Beispiels
 back = Zurück
 preview = Vorschau
 step-model = Modell
-step-model-title = Name und Basismodell
+step-model-title = Name und Modell
 step-records = Datensätze
 step-records-title = Format der Datensätze
 step-training = Training
@@ -1112,7 +1112,7 @@ draft-epochs = Epochen pro Runde
 epochs-hint = Falls gesetzt, sind die Schritte eine Obergrenze, und kleinere Kliniken machen weniger.
 epochs-value = { $n }; die Schritte sind eine Obergrenze
 draft-inner_rounds = Innere Runden
-inner-rounds-hint = Wie oft pro Runde ein Verbund die Adapter seiner Kliniken mittelt. Bleibt das Feld leer, wird eine zu den Schritten passende Zahl gewählt.
+inner-rounds-hint = Wie oft pro Runde ein Verbund die Modelle seiner Kliniken mittelt. Bleibt das Feld leer, wird eine zu den Schritten passende Zahl gewählt.
 draft-gradient_averaging = Gradientenmittelung
 gradient-averaging-hint = Mittelt bei jedem Schritt; lassen Sie die inneren Runden daher leer. Gradienten können dem Server eines Verbunds Datensätze offenlegen, und jede Klinik muss dies erlauben.
 gradient-averaging-value = Die Kliniken senden den Gradienten jedes Batches an den Server ihres Verbunds, was Datensätze offenlegen kann. Die Richtlinie jeder Klinik muss dies erlauben.
@@ -1179,10 +1179,10 @@ terms-dishonest-more = Sind es mehr, können sie eine Runde blockieren oder best
 terms-time = Fristen: { $training } für das Training, { $scoring } für Bewertung und Commit, je { $revealing } für Öffnung und Reveal sowie { $attesting } für die Attestierung.
 terms-tolerance = Ein Vorschlag wird angenommen, sofern er das Modell laut den Votern nicht deutlich verschlechtert (Effekt unter { $limit } Nats).
 terms-points = Eine finale Runde vergibt bis zu 1.000 Punkte, zu gleichen Anteilen an ihre Proposer. Ein angenommener Vorschlag erhält seinen Anteil, sofern der Verbund keine Stimme schuldig bleibt. Ein mehrheitlich abgelehnter kostet ebenso viel. Punkte belegen die Teilnahme, nicht den Aufwand oder den Wert der Daten.
-terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für einen defekten Adapter.
+terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für ein defektes Modell-Update.
 terms-no-money = Die Aufgabe sieht keine Vergütung, Sicherheitsleistung oder Strafen vor.
 terms-council = Der Rat kann die Aufgabe pausieren oder beenden und hat nach einer Runde { $time } Zeit, ihr Modell und ihre Punkte zu annullieren. Ein Verbund kann jederzeit aussteigen.
-terms-records = Patientendaten bleiben in den Kliniken. Adapter-Updates, Trainingsmetriken, Scores und Signaturen verlassen sie.
+terms-records = Patientendaten bleiben in den Kliniken. Modell-Updates, Trainingsmetriken, Scores und Signaturen verlassen sie.
 example-caption = Synthetisches Beispiel. Das Modell lernt, den markierten Teil zu erzeugen.
 training-objective = Trainingsziel
 output = Ausgabe
@@ -1246,7 +1246,7 @@ absence-reason-reply_rejected = Die Antwort wurde als ungültig abgewiesen.
 absence-reason-refused = Der Node hat die Anfrage abgelehnt.
 fault-silent = { $name } hat nicht geantwortet
 fault-unrevealed = { $name } hat seine Stimme nicht offengelegt
-fault-broken = { $name } hat einen defekten Adapter eingereicht
+fault-broken = { $name } hat ein defektes Modell-Update eingereicht
 
 ## tasks/processing_record.html
 
@@ -1256,7 +1256,7 @@ summary-processing-record = <strong>{ $n ->
     } an dieser Aufgabe teil. Patientendaten bleiben in den Kliniken.</strong> Dieser Bericht enthält die Angaben nach Art. 30 DSGVO, die dem Hub vorliegen (Stand: { $time }).
 processing = Verarbeitungstätigkeit
 description = Beschreibung
-processing-description = Kliniken trainieren auf eigenen Rechnern einen Adapter ({ $method }) für das Sprachmodell { $model }. Die Vorschläge der Verbünde werden bewertet und aggregiert.
+processing-description = Kliniken trainieren auf eigenen Rechnern das Sprachmodell { $model } weiter ({ $method }). Die Vorschläge der Verbünde werden bewertet und aggregiert.
 records-labelled-text = Texte mit je einem dieser Labels: { $labels }.
 records-columns = Datensätze mit diesen Spalten: { $columns }.
 processing-description-module = Föderiertes Training eines Modells ({ $kind }). Die Datensätze bleiben in den Kliniken.
@@ -1281,7 +1281,7 @@ retention-unnamed = Artefakte, auf die keine Runde verweist, werden nach { $n ->
     } gelöscht.
 to-be-completed = Vom Verantwortlichen zu ergänzen
 to-be-completed-hint = dem Hub nicht bekannt
-transfer-adapter = Adapter
+transfer-adapter = Modell-Updates
 transfer-report = Trainingsberichte
 transfer-vote = Stimmen
 transfer-attestation = Attestierungen
@@ -1318,8 +1318,8 @@ summary-round-final = <strong>Diese Runde hat ein neues Modell ergeben.</strong>
 summary-round-better = <strong>Die Genauigkeit stieg von { $before } auf { $now }.</strong>
 summary-round-worse = <strong>Die Genauigkeit auf den Testdaten sank von { $before } auf { $now }.</strong>
 summary-round-same = <strong>Die Genauigkeit liegt bei { $now } (zuvor { $before }); die Änderung ist nicht signifikant.</strong>
-summary-round-no-better = <strong>Das Modell bleibt unverändert.</strong> Es wurden genügend Vorschläge angenommen, aber die meisten Voter bewerteten das Aggregat schlechter als seinen Vorgänger.
-summary-round-mostly-refused = <strong>Die meisten Vorschläge wurden abgelehnt, daher bleibt das Modell unverändert.</strong>
+summary-round-no-better = <strong>Das Modell bleibt unverändert.</strong> Es wurden genügend Vorschläge angenommen, aber zu viele Voter bewerteten das Aggregat schlechter als seinen Vorgänger.
+summary-round-mostly-refused = <strong>Zu viele Vorschläge wurden abgelehnt, daher bleibt das Modell unverändert.</strong>
 summary-round-aborted = <strong>Diese Runde wurde abgebrochen und zählt nicht.</strong> Zu wenige Verbünde haben geantwortet oder übereingestimmt, oder die Aufgabe wurde pausiert.
 summary-round-open = <strong>Diese Runde läuft.</strong>
 summary-round-proposals = { $n } von { $total } Vorschlägen wurden angenommen.
@@ -1368,7 +1368,10 @@ data-transferred = Von den Verbünden übermittelte Daten
 patient-records = Patientendaten
 none = Keine
 proposals = Vorschläge
-adapters-of-size = { $n } Adapter zu { $size }
+adapters-of-size = { $n ->
+        [one] 1 Modell-Update
+       *[other] { $n } Modell-Updates
+    } zu { $size }
 votes = Stimmen
 from-networks = von { $n ->
         [one] 1 Verbund
@@ -1386,8 +1389,11 @@ standing-unscored = Zu wenige Scores
 standing-broken = Defekt
 standing-undecided = Unentschieden
 standing-reason-refused = <strong>Abgelehnt: Dieser Vorschlag verschlechtert das Modell deutlich.</strong> Der Median der Scores der anderen Verbünde ist { $effect }, der Schwellenwert { $limit }.
+standing-reason-one-voter = <strong>Vom einzigen anderen Voter abgelehnt.</strong> Sein Score ist { $effect }, der Schwellenwert { $limit }. Die Datensätze eines Verbunds zeigen nicht, ob ein Vorschlag auch anderswo schadet.
+standing-reason-unusable = <strong>Abgelehnt: Für den einzigen anderen Voter war die Datei unbrauchbar.</strong>
+standing-reason-tie = <strong>Abgelehnt: Einer der beiden anderen Voter widersprach, und der andere maß keine Verbesserung.</strong> Der Schwellenwert ist { $limit }.
 standing-reason-unscored = <strong>Nicht berücksichtigt: Zu wenige Voter haben den Vorschlag bewertet.</strong> Das wird dem Proposer nicht angelastet.
-standing-reason-broken = <strong>Nicht berücksichtigt: Für die meisten Voter war die Adapterdatei unbrauchbar.</strong>
+standing-reason-broken = <strong>Nicht berücksichtigt: Für die meisten Voter war die Datei unbrauchbar.</strong>
 standing-reason-undecided = <strong>Unentschieden: Die fehlenden Stimmen hätten das Ergebnis ändern können.</strong> Das wird dem Proposer nicht angelastet.
 summary-round-voided = <strong>Der Rat hat diese Runde annulliert.</strong> Ihr Modell und ihre Punkte zählen nicht mehr.
 summary-forged = <strong>Das Modell aus Runde { $round } ist gefälscht:</strong> Es ist nicht das Aggregat der angenommenen Vorschläge. Verwenden Sie weder dieses noch ein späteres Modell.

@@ -63,7 +63,7 @@ error-not_found = The requested item was not found.
 error-conflict = The request conflicts with the current state.
 error-unavailable = The service is temporarily unavailable.
 error-webhook_refused = Webhooks cannot be delivered to this URL.
-error-initial_adapter_is_affected = That task's initial adapter was trained on the withdrawn records.
+error-initial_adapter_is_affected = That task's initial model was trained on the withdrawn records.
 
 ## confirm.html
 
@@ -343,7 +343,7 @@ summary-decisions-of-others = <strong>{ $n ->
 summary-training = { $n ->
         [one] 1 hospital network is
        *[other] { $n } hospital networks are
-    } fine-tuning a language model. Patient records stay in the hospitals.
+    } training a shared model. Patient records stay in the hospitals.
 summary-idle = No round is running.
 summary-no-task = No tasks yet.
 summary-no-network = No network has joined yet.
@@ -517,11 +517,11 @@ summary-model-not-evaluated = <strong>This model has not been evaluated.</strong
 summary-model-withdrawn = It derives from records for which consent was withdrawn.
 research-only = For research only, not for clinical use.
 compare-with-parent = Compare with parent
-compare-with-initial = Compare with initial adapter
+compare-with-initial = Compare with initial model
 model-card = Model card
 purpose = Purpose
 components = Components
-components-value = { $base } with a { $size } adapter ({ $method })
+components-value = { $base } with { $size } of trained weights ({ $method })
 accuracy-with-interval = { $accuracy } (95 % confidence interval: { $low } to { $high })
 rounds-of-task = { $n ->
         [one] 1 final round
@@ -534,13 +534,13 @@ contributions-hint = in this model's rounds; hospital and record counts are self
 total-effect = Total effect (nats)
 by-stratum = Results by stratum
 download = Download
-download-adapter = Adapter ({ $size })
+download-adapter = Weights ({ $size })
 download-spec = Task spec
 how-to-export = Download these files into one folder and run this command to export the model for other tools.
 summary-model-metric = <strong>{ $metric } on { $n } test records.</strong>
 metric = Metric
 how-to-use = Download these files into one folder and run this command to chat with the model. Use <code>collegium export</code> to export it for other tools.
-checksum-hint = To verify the adapter, check that <code>sha256sum</code> prints:
+checksum-hint = To verify the weights, check that <code>sha256sum</code> prints:
 base-model-digest = Base model digest
 lineage = Lineage
 limitation-reports_unchecked = What networks report about their data is not verified.
@@ -550,7 +550,7 @@ limitation-aggregates_unchecked = The hub has not recomputed every round of this
 limitation-no_differential_privacy = The task has no differential privacy, so the model may reveal records.
 limitation-reports_missing = Some networks' training reports cannot be read.
 limitation-not_validated = No network has validated the model on its test patients.
-limitation-recalibrated = The adapter alone gives miscalibrated risks. Keep <code>validation.json</code> next to it, so that predictions and exports apply the recalibration.
+limitation-recalibrated = The model's file alone gives miscalibrated risks. Keep <code>validation.json</code> next to it, so that predictions and exports apply the recalibration.
 
 ## Validation
 
@@ -617,9 +617,9 @@ metric-hint-oe_ratio = ideally 1
 
 ## models/compare.html
 
-initial-adapter = Initial adapter
+initial-adapter = Initial model
 versus = { $b } vs. { $a }
-summary-compare-choose = Select two models in the list, or select one to compare it with its task's initial adapter.
+summary-compare-choose = Select two models in the list, or select one to compare it with its task's initial model.
 summary-compare-differs = <strong>{ $name } is more accurate by { $points } percentage points.</strong> The difference is statistically significant.
 summary-compare-alike = <strong>No significant difference.</strong> Their accuracy differs by { $points } percentage points.
 summary-compare-same_test_set = <strong>The newer model's loss differs by { $change } (lower is better).</strong> The hub cannot test this difference for significance.
@@ -757,8 +757,8 @@ site-fix-model_missing = Run <code>collegium hospital fetch-model</code> at the 
 site-fix-failed = Run <code>collegium hospital doctor</code> at the hospital for a small test run.
 site-fix-certificate_expiring = Run <code>collegium hospital renew</code> at the hospital to request a new one.
 egress-update = { $n ->
-        [one] 1 adapter update
-       *[other] { $n } adapter updates
+        [one] 1 model update
+       *[other] { $n } model updates
     }
 egress-metrics = { $n ->
         [one] 1 set
@@ -818,7 +818,7 @@ published-proposals = Published proposals
 published-proposals-stay = The network's proposals in these rounds may have been trained on the records. Every member can still download the accepted ones, and any aggregate computed from them. The hub deletes the others after the appeal period.
 impact = Impact
 last-unaffected-model = Last unaffected model
-only-initial-adapter = Only the task's initial adapter
+only-initial-adapter = Only the task's initial model
 continue-hint = Continue from the last model that was not trained on the records.
 draft-follow-up = Draft follow-up task
 retrain-hint = Retrain from the start. The hospital excludes the records.
@@ -947,7 +947,7 @@ resubmit = Resubmit
 ## sign_in/login.html
 
 sign-in = Sign in
-summary-sign-in = Federated fine-tuning for hospital networks. Patient records stay in the hospitals.
+summary-sign-in = Federated learning for hospital networks. Patient records stay in the hospitals.
 sign-in-sso = Sign in with SSO
 passkey-failed = The browser did not provide a passkey. Try again.
 sign-in-passkey = Sign in with a passkey
@@ -971,7 +971,7 @@ workload-value = Up to { $rounds ->
     }. When drawn, you have up to { $training } to train and { $scoring } to score.
 data-used = Data used
 data-used-value = Each hospital trains on up to { $n } of its records per round. Held-out records are used to score other networks' proposals.
-data-egress-value = Per round: one { $size } adapter for your entire network, training metrics and scores. An adapter can reveal information about the records; differential privacy limits that, and a hospital's policy can require it.
+data-egress-value = Per round: one { $size } model update for your entire network, training metrics and scores. An update can reveal information about the records; differential privacy limits that, and a hospital's policy can require it.
 approved-so-far = { $n ->
         [one] 1 network has
        *[other] { $n } networks have
@@ -982,7 +982,7 @@ how-to-approve = To approve, run this command on your network's server. It check
 decline-reason = Reason for declining
 decline-hint = Visible to the consortium's administrators and auditors, but not to other networks.
 decline = Decline
-summary-approval-requested = <strong>Your hospitals would train an adapter on their records and score other networks' proposals.</strong> No records leave the hospitals.
+summary-approval-requested = <strong>Your hospitals would train a model on their records and score other networks' proposals.</strong> No records leave the hospitals.
 summary-approval-approved = <strong>Your network has approved this task.</strong>
 summary-approval-declined = <strong>You have declined this task.</strong> You can still approve it later.
 summary-approval-over = <strong>This task has ended.</strong> No action is needed.
@@ -1035,12 +1035,12 @@ n-required = { $n } required
 ## tasks/new.html
 
 summary-draft = Define the task in six steps. Training starts only after the council has signed and the networks have approved.
-summary-draft-no-template = <strong>No task templates yet.</strong> Add one for each base model with this command.
+summary-draft-no-template = <strong>No task templates yet.</strong> Add one from a draft of any kind, or from a language model.
 step-model-hint = A template defines the model, and which of its weights the networks train.
 starts-from = This task continues from an earlier model. Each hospital must accept that model when it approves the task.
 name-hint = Lowercase letters, digits and hyphens. Visible to everyone.
 same-as-earlier-task = Same as the earlier task
-task-template-hint = { $size } adapter ({ $method }), up to { $tokens } tokens per example.
+task-template-hint = { $size } of trained weights ({ $method }), up to { $tokens } tokens per example.
 module-template-hint = { $kind }, with { $size } of trained weights.
 template-records-hint = The template defines the records. Each hospital maps its own columns to these.
 kind-template = As in the template: the fields below are not used
@@ -1084,7 +1084,7 @@ preview-example = Preview example
 back = Back
 preview = Preview
 step-model = Model
-step-model-title = Name and base model
+step-model-title = Name and model
 step-records = Records
 step-records-title = Record format
 step-training = Training
@@ -1115,7 +1115,7 @@ draft-epochs = Epochs per round
 epochs-hint = If set, the steps are an upper limit, and smaller hospitals take fewer.
 epochs-value = { $n }; the steps are an upper limit
 draft-inner_rounds = Inner rounds
-inner-rounds-hint = How often per round a network averages its hospitals' adapters. Leave empty for a number that suits the steps.
+inner-rounds-hint = How often per round a network averages its hospitals' models. Leave empty for a number that suits the steps.
 draft-gradient_averaging = Gradient averaging
 gradient-averaging-hint = Averages at every step, so leave the inner rounds empty. Gradients can reveal records to a network's server, and each hospital must allow this.
 gradient-averaging-value = Hospitals send the gradient of every batch to their network's server, which can reveal records. Each hospital's policy must allow this.
@@ -1182,10 +1182,10 @@ terms-dishonest-more = More can block or decide a round. Where the honest networ
 terms-time = Time limits: { $training } for training, { $scoring } for scoring and committing, { $revealing } each for opening and revealing, and { $attesting } for attesting.
 terms-tolerance = A proposal is accepted unless the voters find that it makes the model clearly worse (an effect below { $limit } nats).
 terms-points = A final round awards up to 1,000 points, in equal shares for its proposers. An accepted proposal earns its share, unless its network owes a vote. One that a majority refuses costs as much. Points record participation, not effort or the value of data.
-terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken adapter.
+terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken model update.
 terms-no-money = The task has no payouts, collateral or fines.
 terms-council = The council can pause or cancel the task, and has { $time } after a round to void its model and points. A network can leave at any time.
-terms-records = Patient records stay in the hospitals. Adapter updates, training metrics, scores and signatures leave them.
+terms-records = Patient records stay in the hospitals. Model updates, training metrics, scores and signatures leave them.
 example-caption = Synthetic example. The model is trained to produce the highlighted part.
 training-objective = Training objective
 output = Output
@@ -1249,7 +1249,7 @@ absence-reason-reply_rejected = Its reply was rejected as invalid.
 absence-reason-refused = Its node refused the request.
 fault-silent = { $name } did not respond
 fault-unrevealed = { $name } did not reveal its vote
-fault-broken = { $name } submitted a broken adapter
+fault-broken = { $name } submitted a broken model update
 
 ## tasks/processing_record.html
 
@@ -1259,7 +1259,7 @@ summary-processing-record = <strong>{ $n ->
     } in this task. Patient records stay in the hospitals.</strong> This report contains the information for Article 30 GDPR that the hub holds as of { $time }.
 processing = Processing activity
 description = Description
-processing-description = Hospitals train an adapter ({ $method }) for the language model { $model } on their own machines. The networks' proposals are scored and aggregated.
+processing-description = Hospitals fine-tune the language model { $model } ({ $method }) on their own machines. The networks' proposals are scored and aggregated.
 records-labelled-text = Texts, each with one of these labels: { $labels }.
 records-columns = Records with these columns: { $columns }.
 processing-description-module = Federated training of a model ({ $kind }). The records stay in the hospitals.
@@ -1284,7 +1284,7 @@ retention-unnamed = Artifacts that no round references are deleted after { $n ->
     }.
 to-be-completed = To be completed by the controller
 to-be-completed-hint = not known to the hub
-transfer-adapter = Adapters
+transfer-adapter = Model updates
 transfer-report = Training reports
 transfer-vote = Votes
 transfer-attestation = Attestations
@@ -1321,8 +1321,8 @@ summary-round-final = <strong>This round produced a new model.</strong>
 summary-round-better = <strong>Accuracy improved from { $before } to { $now }.</strong>
 summary-round-worse = <strong>Accuracy on the test records dropped from { $before } to { $now }.</strong>
 summary-round-same = <strong>Accuracy went from { $before } to { $now }, which is not a significant change.</strong>
-summary-round-no-better = <strong>The model is unchanged.</strong> Enough proposals were accepted, but most voters found the aggregate worse than its parent.
-summary-round-mostly-refused = <strong>Most proposals were refused, so the model is unchanged.</strong>
+summary-round-no-better = <strong>The model is unchanged.</strong> Enough proposals were accepted, but too many voters found the aggregate worse than its parent.
+summary-round-mostly-refused = <strong>Too many proposals were refused, so the model is unchanged.</strong>
 summary-round-aborted = <strong>This round was aborted and does not count.</strong> Too few networks responded or agreed, or the task was paused.
 summary-round-open = <strong>This round is in progress.</strong>
 summary-round-proposals = { $n } of { $total } proposals were accepted.
@@ -1372,8 +1372,8 @@ patient-records = Patient records
 none = None
 proposals = Proposals
 adapters-of-size = { $n ->
-        [one] 1 adapter
-       *[other] { $n } adapters
+        [one] 1 model update
+       *[other] { $n } model updates
     } of { $size }
 votes = Votes
 from-networks = from { $n ->
@@ -1392,8 +1392,11 @@ standing-unscored = Too few scores
 standing-broken = Broken
 standing-undecided = Undecided
 standing-reason-refused = <strong>Refused: this proposal makes the model clearly worse.</strong> The other networks' median score is { $effect }, and the threshold is { $limit }.
+standing-reason-one-voter = <strong>Refused by the only other voter.</strong> Its score is { $effect }, and the threshold is { $limit }. One network's records cannot show that a proposal is harmful elsewhere.
+standing-reason-unusable = <strong>Refused: the only other voter found the file unusable.</strong>
+standing-reason-tie = <strong>Refused: one of the two other voters objected, and the other measured no gain.</strong> The threshold is { $limit }.
 standing-reason-unscored = <strong>Excluded: too few voters scored this proposal.</strong> This does not count against the proposer.
-standing-reason-broken = <strong>Excluded: most voters found the adapter file unusable.</strong>
+standing-reason-broken = <strong>Excluded: most voters found the file unusable.</strong>
 standing-reason-undecided = <strong>Undecided: the missing votes could have changed the outcome.</strong> This does not count against the proposer.
 summary-round-voided = <strong>The council voided this round.</strong> Its model and points no longer count.
 summary-forged = <strong>The model of round { $round } is forged:</strong> it is not the aggregate of the accepted proposals. Do not use it or any later model.

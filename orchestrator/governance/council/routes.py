@@ -2,11 +2,12 @@
 
 import json
 from http import HTTPStatus
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
+from collegium.web.errors import NotFoundError
 from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import ExpectedVersions
 from contracts.api.base import ListPage, Name
@@ -14,6 +15,7 @@ from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest
 from contracts.protocol.governance_actions import (
     Cancel,
+    CreateTask,
     GovernanceActionFile,
     GovernanceCall,
     MemberSignature,
@@ -22,6 +24,7 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.messages import Address
 from contracts.protocol.terms import Terms
+from orchestrator.artifacts.checks import load_spec
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
@@ -88,6 +91,16 @@ def draft_action(request: DraftRequest, services: ServicesDep) -> GovernanceActi
 def get_action(digest: ActionInPath, services: ServicesDep) -> GovernanceActionResponse:
     """Get a governance action with its signatures."""
     return services[GovernanceActionService].get(digest)
+
+
+@router.get("/governance-actions/{digest}/spec")
+def get_action_spec(digest: ActionInPath, services: ServicesDep) -> dict[str, Any]:
+    """Get the spec of the task that an action creates. Compare its digest with the one in the terms."""
+    actions = services[GovernanceActionService]
+    if not isinstance(call := actions.get(digest).file.action.call, CreateTask):
+        raise NotFoundError("this action creates no task")
+    spec: dict[str, Any] = json.loads(load_spec(actions.artifacts, call.terms.spec_digest).canonical_bytes())
+    return spec
 
 
 @router.delete("/governance-actions/{digest}", status_code=HTTPStatus.NO_CONTENT)

@@ -105,6 +105,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_council": _ALL,
     "list_actions": _ALL,
     "get_action": _ALL,
+    "get_action_spec": _USERS,
     "submit_action": _USERS,
     "sign_action": _USERS,
     "draft_action": _ADMIN,

@@ -165,9 +165,10 @@ def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:
     assert [model["is_latest"] for model in models] == [True, False]
     assert models[0]["parent_digest"] == models[1]["digest"]
     assert [model["evaluation"]["accuracy"] for model in models] == [0.9, 0.5]
-    assert [each["node"] for each in models[0]["trained_by"]] == [
-        each["node"] for each in rounds[0]["proposals"] if each["standing"] == "accepted"
-    ]
+    assert [each["node"] for each in models[0]["trained_by"]] == sorted(
+        {each["node"] for played in rounds for each in played["proposals"] if each["standing"] == "accepted"},
+        key=str.lower,
+    )
     assert (rig.get("/v1/models?task=1")["items"], rig.get("/v1/models?task=2")["items"]) == (models, [])
     compared = rig.get(f"/v1/models/compare?a={models[1]['digest']}&b={models[0]['digest']}")
     assert (compared["basis"], compared["overall"]["difference"]) == ("same_test_set", 0.4)

@@ -171,7 +171,14 @@ def test_existing_resources_are_found() -> None:
             path.format(**{name: KNOWN[name] for name in names}), headers=make_headers(ADMIN)
         )
         # The known digest is an initial adapter's, and no network has reported a policy.
-        absent = ("get_action", "get_policy", "get_model", "get_model_card", "get_template_spec")
+        absent = (
+            "get_action",
+            "get_action_spec",
+            "get_policy",
+            "get_model",
+            "get_model_card",
+            "get_template_spec",
+        )
         expected = 404 if operation in absent else 200
         assert response.status_code == expected, operation
 

@@ -18,6 +18,7 @@ from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
 from contracts.protocol.governance_actions import Cancel, GovernanceActionFile, Pause
+from contracts.protocol.messages import BROKEN_SCORE
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
@@ -30,6 +31,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
+from orchestrator.dashboard.translator import get_translator
 from orchestrator.database.tables import AlertRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
@@ -38,6 +40,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
+from orchestrator.models.service import list_newest_models
 from orchestrator.models.validation import ValidationService
 from orchestrator.rounds.tables import AggregateRecord
 from orchestrator.web.access.api_limits import Limits
@@ -263,6 +266,61 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
         assert model in hub.browser().get("/tasks/1/study-report").text
     for path in ("/tasks", "/models"):
         assert "12.000" in hub.browser().get(path).text
+
+
+def draw_only(monkeypatch: pytest.MonkeyPatch, *nodes: str) -> None:
+    for name in ("PROPOSERS", "PROPOSED", "VOTERS"):
+        monkeypatch.setattr(f"tests.support.dashboard_scenario.{name}", nodes)
+
+
+def play_until_tally(scenario: Scenario, number: int, scores: dict[str, tuple[int, ...]]) -> None:
+    with scenario.batched():
+        scenario.request(number)
+        scenario.draw(number)
+        for node in scores:
+            scenario.propose(number, node)
+        scenario.open(number, list(scores))
+        scenario.commit(number, list(scores))
+        scenario.reveal(number, scores)
+        scenario.tally(number, scores)
+
+
+def test_two_networks_see_the_only_score(
+    scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    draw_only(monkeypatch, AARE, BIRS)
+    scenario.set_up_task()
+    play_until_tally(scenario, 1, {AARE: (0, 123_000), BIRS: (456_000, 0)})
+    scenario.close(1, Phase.FINAL)
+    card = visible_text(hub.browser().get(f"/models/{scenario.parent}").text)
+    assert re.search(r"Aare.*0\.456.*Birs.*0\.123", card)
+    play_until_tally(scenario, 2, {AARE: (0, -349_000), BIRS: (BROKEN_SCORE, 0)})
+    page, nats = visible_text(hub.browser().get("/tasks/1/rounds/2").text), get_translator("en").nats
+    assert message("standing-reason-one-voter", effect=nats(-349_000), limit=nats(-250_000)) in page
+    assert message("standing-reason-unusable") in page
+    add_task_template(scenario)
+    assert '"min_seats": 3' in hub.browser().get("/tasks/new").text
+    scenario.emit(events.NodeDismissed(CASSARATE), events.NodeDismissed(DOUBS))
+    assert '"min_seats": 2' in hub.browser().get("/tasks/new").text
+
+
+def test_a_tie_is_not_explained_by_the_median(
+    scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    draw_only(monkeypatch, AARE, BIRS, DOUBS)
+    scenario.set_up_task()
+    play_until_tally(scenario, 1, {AARE: (0, 1, -300_000), BIRS: (1, 0, -1_000), DOUBS: (1, 1, 0)})
+    reason = message("standing-reason-tie", limit=get_translator("en").nats(-250_000))
+    hub.assert_get("/tasks/1/rounds/1", "round-open", contains=reason)
+
+
+def test_a_model_is_trained_by_the_networks_of_all_its_rounds(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    for number, scores in enumerate((POISONED, HONEST, POISONED), start=1):
+        scenario.play_round(number, scores)
+    with scenario.database.read() as unit:
+        models = list_newest_models(unit, TASK, None, 3).items
+    assert [DOUBS in {each.node for each in model.trained_by} for model in models] == [True, True, False]
 
 
 def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:

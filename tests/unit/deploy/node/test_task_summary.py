@@ -1,0 +1,36 @@
+"""The node's API says why a task has ended."""
+
+from dataclasses import replace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from contracts.protocol.phase import Phase
+from contracts.protocol.views import TaskView
+from deploy.node import operations
+from tests.support.protocol_examples import TERMS
+
+ENDED = TaskView(TERMS.model_copy(update={"rounds": 12}), 1, 100, 5, 5, 5, 0, False, False, "0x", ("node",))
+
+
+@pytest.mark.parametrize(
+    ("changes", "phase", "reason"),
+    [
+        ({}, Phase.REJECTED, "stopped_early"),
+        ({}, Phase.ABORTED, "expired"),
+        ({"ended_unix_s": 10**8}, Phase.FINAL, "expired"),
+        ({"rounds_played": 12}, Phase.FINAL, "completed"),
+        ({"is_cancelled": True}, Phase.FINAL, "cancelled"),
+        ({"ended_unix_s": 0}, Phase.FINAL, None),
+    ],
+)
+def test_end_reason(
+    changes: dict[str, Any], phase: Phase, reason: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    chain = Mock(read=Mock(return_value=0))
+    chain.task.return_value = replace(ENDED, **changes)
+    chain.round.return_value = Mock(phase=phase, closed_unix_s=100)
+    monkeypatch.setattr(operations, "connect_chain", lambda _: chain)
+    summary = operations.Node.read_task(Mock(config=Mock(address="node")), 1)
+    assert (summary.status, summary.end_reason) == ("over" if reason else "approved", reason)
