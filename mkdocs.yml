@@ -65,6 +65,7 @@ nav:
           - how-to/gpus.md
           - how-to/clusters.md
           - how-to/chains.md
+          - how-to/builtin-chain.md
       - Operate:
           - how-to/operations.md
           - how-to/operator-api.md

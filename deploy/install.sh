@@ -61,6 +61,16 @@ install_from_bundle() {
   fi
 }
 
+install_anvil() {
+  # The lock file pins the version and checksum of Foundry's own build.
+  local work
+  work=$(mktemp -d)
+  cp "$here"/../contracts/evm/package{,-lock}.json "$work"
+  npm ci --prefix "$work" --ignore-scripts --no-audit --no-fund
+  install -m 755 "$work"/node_modules/@foundry-rs/anvil-*/bin/anvil "$prefix/bin/anvil"
+  rm -rf "$work"
+}
+
 create_database() {
   require_packages postgresql
   systemctl start postgresql
@@ -74,7 +84,11 @@ SQL
 
 case "$*" in
   council | node | hospital | hub | "hub --postgresql") role=$1 ;;
-  *) fail "usage: $0 council | node | hospital | hub [--postgresql]" ;;
+  "hub --builtin-chain" | "hub --postgresql --builtin-chain" | "hub --builtin-chain --postgresql")
+    [[ ! -d $here/wheels ]] || fail "a bundle has no Anvil: omit --builtin-chain, and copy anvil to $prefix/bin"
+    role=$1
+    ;;
+  *) fail "usage: $0 council | node | hospital | hub [--postgresql] [--builtin-chain]" ;;
 esac
 ((EUID == 0)) || fail "only root can write $prefix; the README shows how to install without root"
 if systemctl is-active --quiet 'collegium-*.service' 2> /dev/null; then
@@ -90,5 +104,6 @@ if [[ $role == hub && ! -x /usr/sbin/nginx ]]; then
 fi
 if [[ -d $here/wheels ]]; then install_from_bundle; else install_from_source; fi
 ln -sf "$prefix/bin/collegium" /usr/local/bin/
-[[ ${2:-} != --postgresql ]] || create_database
+[[ $* != *--builtin-chain* ]] || install_anvil
+[[ $* != *--postgresql* ]] || create_database
 echo "Installed $("$prefix/bin/collegium" --version) for the role $role."

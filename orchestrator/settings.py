@@ -75,6 +75,8 @@ class Settings(BaseSettings):
     """Days until the worker deletes an unreferenced artifact; 0 for never."""
     rpc_url: str | None = None
     """URL of the chain's JSON-RPC endpoint."""
+    chain_port: Port | None = None
+    """Instead of `rpc_url`: the port of the hub's built-in chain, on the loopback interface."""
     second_rpc_url: str | None = None
     """A second endpoint of the same chain, for failover and cross-checks."""
     confirmations: Annotated[int, Field(ge=0, le=10_000)] = 12
@@ -126,7 +128,7 @@ class Settings(BaseSettings):
     superlink_certificate_file: Path | None = None
     """The SuperLink's certificate, which proxy and worker pin. Its key is the `.key` file beside it."""
     state_folder: Path = Path()
-    """Parent of the SuperLink's and the proxy's state folders."""
+    """Parent of the state folders of the SuperLink, the proxy and the built-in chain."""
     user: Annotated[str, Field(pattern="^[a-z_][a-z0-9_-]{0,21}$")] | None = None
     """System user for the API and worker. The SuperLink and proxy run as NAME-superlink and NAME-proxy."""
     worker_metrics_host: str = "127.0.0.1"
@@ -241,8 +243,16 @@ class Settings(BaseSettings):
         return OutboxRules(self.confirmations, self.stuck_after_s, max_fee_wei, self.max_batch_gas)
 
     def chain_rpc_url(self) -> str:
-        """Return `rpc_url`, or raise `SettingsError` if it is not set."""
-        return _require_setting(self.rpc_url, "rpc_url")
+        """Return `rpc_url` or the built-in chain's URL. Raises `SettingsError` unless exactly one is set."""
+        if self.chain_port is None:
+            return _require_setting(self.rpc_url, "rpc_url")
+        for name in ("rpc_url", "second_rpc_url", "confirmations"):
+            if getattr(self, name):
+                remedy = "set it to 0" if name == "confirmations" else "unset it"
+                raise SettingsError(
+                    f"{describe_setting(name)} does not apply to the built-in chain: {remedy}"
+                )
+        return f"http://127.0.0.1:{self.chain_port}"
 
     def chain_rpc_urls(self) -> tuple[str, ...]:
         """Return `rpc_url` and, if set, `second_rpc_url`. Raises `SettingsError` without the first."""

@@ -43,6 +43,10 @@ class ChainUnavailableError(TierGlobalError):
         return CommandError(f"the chain at rpc_url: {self}")
 
 
+class ChainRewrittenError(ChainUnavailableError):
+    """The hub's built-in chain has lost a block that this node saw."""
+
+
 class InnerJobError(TierGlobalError):
     """The network's NVFlare job ended without a usable result.
 

@@ -121,6 +121,10 @@ def verify(
             raise InvalidInputError(
                 "--watch needs --folder, --key-file and --signers, and takes no --json or --facts"
             )
+        if at.has_builtin_chain and confirmations:
+            raise InvalidInputError(
+                "a hub's built-in chain adds no blocks while idle: pass --confirmations 0"
+            )
         config = WatchConfig(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
         webhook = Webhook(webhook_url) if webhook_url else None
         with open_folder(folder, at, task, read_key(key_file)) as opened:

@@ -10,6 +10,9 @@ from contracts.protocol.abi import CONTRACT_VERSION, ContractName
 from contracts.protocol.messages import Address, Domain
 from contracts.sanitize import describe_validation_error
 
+BUILTIN_CHAIN_ID = 0x436F6C6C
+"""The ID of every chain that a hub runs itself. Contract addresses keep their signatures apart."""
+
 
 class InvalidDeploymentError(ProtocolError):
     """A deployment file does not follow the schema."""
@@ -90,6 +93,11 @@ class Deployment(BaseModel):
         if self.treasury is not None:
             addresses["Treasury"] = self.treasury
         return addresses
+
+    @property
+    def has_builtin_chain(self) -> bool:
+        """Whether the hub runs the chain itself. Its blocks are final at once, and none appear while idle."""
+        return self.chain_id == BUILTIN_CHAIN_ID
 
     @property
     def has_custom_randomness(self) -> bool:

@@ -21,9 +21,10 @@ from collegium.system.privileges import Account, acting_as, create_folders, requ
 from collegium.web.errors import NotFoundError
 from contracts.protocol.deployment import Deployment, raise_for_other_version
 from deploy.hub import steps
+from deploy.hub.builtin_chain.journal import read_journal
 from deploy.hub.certificates import key_path
 from deploy.hub.database_dump import dump_database, dump_file_name
-from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE
+from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, journal_file
 from deploy.hub.settings_file import CA_FILE
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.receiving import require_digest
@@ -35,6 +36,7 @@ from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 
 MANIFEST_FILE, SETTINGS_FILE = "backup.json", "hub.toml"
+CHAIN_FILE = "chain.jsonl"
 _SUFFIX = ".age"
 _FAR_FUTURE_UNIX_S = 1 << 40
 
@@ -51,6 +53,8 @@ class BackupManifest(BaseModel):
     artifacts: tuple[str, ...]
     damaged: tuple[str, ...]
     """Artifacts that were left out because their bytes did not match their digest."""
+    chain_sha256: str | None = None
+    """The digest of the built-in chain's journal; None if the chain is external."""
 
 
 class BackupReader:
@@ -107,6 +111,8 @@ class BackupReader:
             raise_for_other_version(error)
             raise bad_input(f"{self.folder} is not a backup: its manifest is invalid", "no_backup") from None
         digests = {self.name_artifact(digest): digest for digest in manifest.artifacts}
+        if manifest.chain_sha256 is not None:
+            digests[CHAIN_FILE] = f"0x{manifest.chain_sha256}"
         for name, digest in ({manifest.database: f"0x{manifest.database_sha256}"} | digests).items():
             sha256 = hashlib.sha256()
             if self.has(name):
@@ -136,7 +142,7 @@ def _name_artifact(digest: str) -> str:
 def back_up_data(
     settings: Settings, out: Path, recipients: Sequence[Recipient], *, with_artifacts: bool = True
 ) -> BackupManifest:
-    """Copy the database and the artifacts to a new folder, and return the manifest that describes the backup.
+    """Copy the database, a built-in chain and the artifacts to a new folder, and return its manifest.
 
     The hub may keep running. Artifacts that do not match their digest are skipped and listed as ``damaged``
     in the manifest. Keys are not included.
@@ -145,7 +151,7 @@ def back_up_data(
         settings: The hub's settings.
         out: A new folder; it appears only when the backup is complete.
         recipients: The public keys to encrypt to.
-        with_artifacts: False backs up only the database.
+        with_artifacts: False leaves the artifacts out.
 
     Raises:
         CommandError: The database is empty or cannot be dumped, ``out`` exists, or a restore is unfinished.
@@ -161,6 +167,12 @@ def back_up_data(
             dump.seek(0)
             add(database, read_chunks(dump))
         hub, saved, damaged = find_service_user(settings), [], []
+        if settings.chain_port is not None:
+            # After the database, which must not be ahead of the chain.
+            with acting_as(hub):
+                journal = read_journal(journal_file(settings))
+            add(CHAIN_FILE, [journal])
+            facts["chain_sha256"] = hashlib.sha256(journal).hexdigest()
         with acting_as(hub):
             store = open_artifacts(settings)
             digests = list(store.list_unused_since(_FAR_FUTURE_UNIX_S)) if with_artifacts else []

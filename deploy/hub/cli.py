@@ -56,7 +56,10 @@ def init(
         str | None, _hub_option("Public HTTPS URL of the hub.", "COLLEGIUM_PUBLIC_URL")
     ] = None,
     rpc_url: Annotated[
-        str | None, _hub_option("URL of the chain's JSON-RPC endpoint.", "COLLEGIUM_RPC_URL")
+        str | None,
+        _hub_option(
+            "URL of the chain's JSON-RPC endpoint. Default: the hub runs its own chain.", "COLLEGIUM_RPC_URL"
+        ),
     ] = None,
     database_url: Annotated[
         str | None, _hub_option("PostgreSQL URL. Default: SQLite.", "COLLEGIUM_DATABASE_URL")
@@ -174,7 +177,7 @@ def start(
     ] = None,
     _config: ConfigOption = None,
 ) -> None:
-    """Run the API, worker, SuperLink and proxy in the foreground, restarting any that exits."""
+    """Run the hub's components in the foreground, restarting any that exits."""
     from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
     from orchestrator.cli.server import require_hardened_settings, require_no_restore
@@ -198,7 +201,7 @@ def start(
         if is_port_in_use(address):
             raise CommandError(f"port {address[1]} of the {component} is in use: is the hub already running?")
     configure_logs(settings.log_format == "lines")
-    supervise_components()
+    supervise_components(settings)
 
 
 app.result_command("backup-key")(create_backup_key)
@@ -206,7 +209,9 @@ app.result_command("backup-key")(create_backup_key)
 
 @app.result_command("backup")
 def backup(
-    out: Annotated[Path | None, typer.Option(help="New folder for the database and artifacts.")] = None,
+    out: Annotated[
+        Path | None, typer.Option(help="New folder for the database, artifacts and built-in chain.")
+    ] = None,
     keys_out: Annotated[Path | None, typer.Option(help="New folder for the keys and hub.toml.")] = None,
     recipient: RecipientOption = None,
     _config: ConfigOption = None,
@@ -224,6 +229,8 @@ def backup(
     if out is not None:
         saved = back_up_data(settings, out.absolute(), recipients)
         lines.append(f"the database and {len(saved.artifacts)} artifacts are in {out}")
+        if saved.chain_sha256 is not None:
+            lines.append(f"the chain is in {out}")
     if keys_out is not None:
         back_up_keys(settings, config, keys_out.absolute(), recipients)
         lines.append(f"the keys and hub.toml are in {keys_out}")

@@ -1,4 +1,4 @@
-"""The hub's four processes, and how each is started.
+"""The hub's processes, and how each is started.
 
 The configuration files of nginx and Flower are regenerated from hub.toml at every start, so they are never
 stale.
@@ -34,6 +34,7 @@ _STOP_GRACE_S = 20.0
 class Component(StrEnum):
     """One of the hub's processes."""
 
+    CHAIN = "chain"
     API = "api"
     WORKER = "worker"
     SUPERLINK = "superlink"
@@ -47,21 +48,27 @@ class Component(StrEnum):
         )
 
 
+def list_components(settings: Settings) -> list[Component]:
+    """Return the processes of this hub. The chain is one of them only if it is built in."""
+    return [each for each in Component if each is not Component.CHAIN or settings.chain_port is not None]
+
+
 def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
-    """Return the host and port on which the hub's API, Flower SuperLink and proxy each listen."""
-    return {
+    """Return the host and port on which the hub's API, SuperLink, proxy and built-in chain listen."""
+    chain = {} if settings.chain_port is None else {Component.CHAIN: ("127.0.0.1", settings.chain_port)}
+    return chain | {
         Component.API: (settings.host, settings.port),
         Component.SUPERLINK: ("127.0.0.1", settings.superlink_port),
         Component.PROXY: (settings.proxy_host, settings.proxy_address[1]),
     }
 
 
-def supervise_components() -> None:
-    """Run API, worker, SuperLink and proxy as subprocesses until a stop signal; restart any that exits."""
+def supervise_components(settings: Settings) -> None:
+    """Run the hub's components as subprocesses until a stop signal; restart any that exits."""
     start = [str(COLLEGIUM_PROGRAM), "hub", "start", "--only"]
     programs = [
         Program(component, [*start, component], isolation=Isolation.WATCHED_GROUP, stop_grace_s=_STOP_GRACE_S)
-        for component in Component
+        for component in list_components(settings)
     ]
     supervise(programs, _RESTART_POLICY)
 
@@ -85,6 +92,11 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
         command = proxy.command()
         os.execve(command[0], command, _environment_without_settings())
     system_users.become(user)
+    if component is Component.CHAIN:
+        # Imported late, because every `collegium hub` command loads this module.
+        from deploy.hub.builtin_chain.service import run_chain
+
+        run_chain(settings)
     if component is Component.SUPERLINK:
         execute(_superlink_command(settings), superlink_environment(settings))
     if component is Component.WORKER:

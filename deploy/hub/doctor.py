@@ -30,6 +30,7 @@ from collegium.system.checks import (
 from collegium.system.privileges import acting_as
 from contracts.digests import sha256_digest
 from deploy.hub import steps
+from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.certificates import find_tls_problem, key_path, load_certificate
 from deploy.hub.chain import check_chain, read_relayer_address
 from deploy.hub.components import Component, listen_addresses, superlink_environment, write_flower_connection
@@ -173,7 +174,9 @@ def _check_artifacts(settings: Settings) -> Checks:
 
 
 def _check_chain(settings: Settings) -> Checks:
-    with acting_as(find_service_user(settings)):
+    if settings.chain_port is not None:
+        yield note("chain", "built in, so all members trust this hub: see docs/how-to/builtin-chain.md")
+    with ensure_chain_runs(settings), acting_as(find_service_user(settings)):
         yield from check_chain(settings)
 
 
@@ -245,7 +248,7 @@ def _check_coordinator(settings: Settings) -> Checks:
 def _check_running_hub(settings: Settings) -> Checks:
     listening = listen_addresses(settings)
     if len({port for _, port in listening.values()}) < len(listening):
-        raise CommandError("port, superlink_port and the proxy's port must differ: change them in hub.toml")
+        raise CommandError(f"the ports of {', '.join(listening)} must differ: change them in hub.toml")
     in_use = {component: address[1] for component, address in listening.items() if is_port_in_use(address)}
     if not in_use:
         yield ok("ports", f"{', '.join(str(port) for _, port in listening.values())} are free")

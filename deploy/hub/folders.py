@@ -42,6 +42,11 @@ def proxy_folder(settings: Settings) -> Path:
     return settings.state_folder / "proxy"
 
 
+def journal_file(settings: Settings) -> Path:
+    """Return the file that holds the blocks of the built-in chain."""
+    return settings.state_folder / "chain" / "journal.jsonl"
+
+
 def sqlite_file(settings: Settings) -> Path | None:
     """Return the database file, or None unless the database is SQLite."""
     url = make_url(settings.database_url)
@@ -65,6 +70,8 @@ def make_folders(settings: Settings) -> None:
     hub, superlink = find_service_user(settings), find_service_user(settings, SUPERLINK)
     make_folder(settings.state_folder, 0o755)
     make_folder(proxy_folder(settings), 0o755)
+    if settings.chain_port is not None:
+        make_folder(journal_file(settings).parent, 0o700, hub)
     # Traversable, so that the proxy can look up registered nodes.
     make_folder(superlink_folder(settings), 0o711, superlink)
     if superlink is None:

@@ -18,6 +18,7 @@ from collegium.system.setup import enable_unit, lock_setup_folder
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
+from deploy.hub.builtin_chain.anvil import find_anvil
 from deploy.hub.chain import DeploymentPlan
 from deploy.hub.components import listen_addresses
 from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_setting
@@ -30,10 +31,7 @@ from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, build_settings
 
 _START_TIMEOUT_S = 300
-_PROMPTS = {
-    "public_url": "Public URL of this hub, such as https://hub.example.org",
-    "rpc_url": "URL of the chain's JSON-RPC endpoint",
-}
+_BUILTIN_CHAIN_SETTINGS: dict[str, object] = {"chain_port": 8645, "confirmations": 0}
 
 
 def initialise(
@@ -68,10 +66,17 @@ def initialise(
         values = read_values(config, Settings.model_fields)
         _require_unchanged(build_settings(values, config), build_settings(values | overrides, config), config)
     else:
-        overrides = overrides | {name: _prompt_setting(name) for name in _PROMPTS if name not in overrides}
-        values = initial_settings(config, overrides)
+        values = initial_settings(config, _complete_overrides(overrides))
     settings = trust_ca_file(build_settings(values, config))
     _require_usable(settings, config, is_new=not config.exists())
+    if settings.chain_port is not None and not settings.deployment_file.exists():
+        if existing is not None or (plan is not None and (plan.token or plan.randomness)):
+            raise bad_input(
+                "--deployment, --token and --randomness need the --rpc-url of their chain", "bad_usage"
+            )
+        find_anvil()
+        if is_port_in_use(("127.0.0.1", settings.chain_port)):
+            raise bad_input(f"port {settings.chain_port} is in use: set another chain_port", "bad_settings")
     if settings.deployment_file.exists():
         if existing is not None and existing != settings.deployment():
             raise bad_input(
@@ -200,10 +205,19 @@ def _convert_numbers(values: Mapping[str, object], settings: Settings) -> dict[s
     }
 
 
-def _prompt_setting(name: str) -> str:
-    if not sys.stdin.isatty():
-        raise bad_input(f"a new hub needs --{name.replace('_', '-')}", "bad_usage")
-    return str(typer.prompt(_PROMPTS[name], err=True)).strip()
+def _complete_overrides(overrides: dict[str, object]) -> dict[str, object]:
+    """Prompt for the URLs that a new hub lacks. Without an RPC URL, it gets the built-in chain."""
+    values = dict(overrides)
+    if "public_url" not in values:
+        if not sys.stdin.isatty():
+            raise bad_input("a new hub needs --public-url", "bad_usage")
+        prompt = "Public URL of this hub, such as https://hub.example.org"
+        values["public_url"] = typer.prompt(prompt, err=True).strip()
+    if "rpc_url" not in values and sys.stdin.isatty():
+        prompt = "URL of the chain's JSON-RPC endpoint (leave empty to let the hub run its own chain)"
+        if url := typer.prompt(prompt, default="", show_default=False, err=True).strip():
+            values["rpc_url"] = url
+    return values if "rpc_url" in values else _BUILTIN_CHAIN_SETTINGS | values
 
 
 def _prompt_council() -> DeploymentPlan:

@@ -52,6 +52,8 @@ class ProxySettings:
     api: str
     user: str = "root"
     """The user of nginx's worker processes, if root starts it."""
+    chain_directive: str = "return 404"
+    """What nginx does with requests for the built-in chain."""
 
     @classmethod
     def from_settings(cls, settings: Settings) -> "ProxySettings":
@@ -70,6 +72,9 @@ class ProxySettings:
             superlink_nodes=registered_nodes_folder(settings),
             api=settings.local_url.removeprefix("http://"),
             user="root" if user is None else user.name,
+            chain_directive=f"proxy_pass {settings.chain_rpc_url()}"
+            if settings.chain_port
+            else cls.chain_directive,
         )
 
     @property

@@ -5,7 +5,7 @@ resumes after the last anchored row, with an entry that records the gap.
 """
 
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from itertools import chain as joined
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -27,7 +27,15 @@ from collegium.web.errors import DatabaseUnavailableError
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
-from deploy.hub.backup import MANIFEST_FILE, SETTINGS_FILE, BackupManifest, BackupReader, list_key_files
+from deploy.hub.backup import (
+    CHAIN_FILE,
+    MANIFEST_FILE,
+    SETTINGS_FILE,
+    BackupManifest,
+    BackupReader,
+    list_key_files,
+)
+from deploy.hub.builtin_chain.service import ensure_chain_runs, restore_chain
 from deploy.hub.database_dump import dump_file_name, restore_database
 from deploy.hub.doctor import is_worker_running
 from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_file
@@ -99,7 +107,7 @@ def restore(
     for each in (data, secrets):
         if each is not None and not each.is_encrypted:
             print_status(f"{each.folder} {UNENCRYPTED_NOTICE}")
-    with lock_hub(config):
+    with lock_hub(config), ExitStack() as stack:
         yield from steps.write_settings(config, text, settings)
         make_folders(settings)
         hub = find_service_user(settings)
@@ -109,11 +117,16 @@ def restore(
                 yield f"from the key backup: {file}"
         with acting_as(find_service_user(settings)):
             relayer = chain.read_relayer_address(settings)
-        chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
+        if backup.chain_sha256 is None:
+            chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
         require_stopped(settings)
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
             message = "the database is not empty: back it up with `collegium hub backup`, then add --replace"
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
+        if backup.chain_sha256 is not None:
+            yield restore_chain(settings, data.read(CHAIN_FILE))
+            stack.enter_context(ensure_chain_runs(settings))
+            chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
         yield from _load_artifacts(settings, backup, data)
 
         with data.open(backup.database, settings.state_folder) as dump:
@@ -127,7 +140,7 @@ def restore(
             _catch_up(settings, backup)
             for role in ("admin", "auditor"):
                 (settings.token_folder / role).unlink(missing_ok=True)
-        yield "the database, brought up to date with the chain: dismissed networks stay locked out"
+        yield "the database, brought up to date with the chain: networks dismissed on it stay locked out"
         yield from report
         if gap is not None:
             yield f"an audit log entry that records the gap: {gap.reason}"

@@ -17,9 +17,17 @@ from collegium.web.audit_context import audit_as, build_local_context
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import new_private_key
 from deploy.hub import certificates, chain
+from deploy.hub.builtin_chain.service import create_chain, ensure_chain_runs
 from deploy.hub.chain import DeploymentPlan
 from deploy.hub.components import flower_connection_file, write_flower_connection
-from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file, make_folders, require_setting
+from deploy.hub.folders import (
+    PRIVATE_MODE,
+    PUBLIC_MODE,
+    install_file,
+    journal_file,
+    make_folders,
+    require_setting,
+)
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
 from deploy.hub.units import render_units
@@ -224,6 +232,14 @@ def ensure_contracts(
             install_file(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC_MODE)
             trial.unlink()
             with acting_as(find_service_user(settings)):
+                if settings.chain_port is not None and not journal_file(settings).exists():
+                    others = filter(None, (*plan.members, plan.helper, plan.test_token_holder))
+                    create_chain(settings, (chain.read_relayer_address(settings), *others))
+                    yield (
+                        f"the built-in chain at {settings.public_url}/v1/rpc, with which all members trust "
+                        "this hub: see docs/how-to/builtin-chain.md"
+                    )
+            with ensure_chain_runs(settings), acting_as(find_service_user(settings)):
                 deployment = chain.deploy_contracts(settings, plan, gas_timeout_s)
             install_file(file, deployment.to_json(), PUBLIC_MODE)
             with acting_as(find_service_user(settings)):

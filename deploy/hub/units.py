@@ -4,8 +4,8 @@ import getpass
 from pathlib import Path
 
 from collegium.machine.units import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_unit
-from deploy.hub.components import Component
-from deploy.hub.folders import proxy_folder, superlink_folder, writable_folders
+from deploy.hub.components import Component, list_components
+from deploy.hub.folders import journal_file, proxy_folder, superlink_folder, writable_folders
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
@@ -20,7 +20,8 @@ _CAPABILITIES = {
 def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
     """Render the hub's systemd units (one service per process, and a target), by path. Writes nothing."""
     texts = {
-        f"collegium-{component}.service": _service(component, settings, config) for component in Component
+        f"collegium-{component}.service": _service(component, settings, config)
+        for component in list_components(settings)
     }
     texts[TARGET] = (
         f"[Unit]\nDescription=Collegium hub\nWants={' '.join(texts)}\n\n"
@@ -32,6 +33,7 @@ def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
 
 def _service(component: Component, settings: Settings, config: Path) -> str:
     own_folders = {
+        Component.CHAIN: [journal_file(settings).parent],
         Component.SUPERLINK: [superlink_folder(settings)],
         Component.PROXY: [proxy_folder(settings)],
     }

@@ -8,6 +8,7 @@ from collegium.cli.output import bad_input
 from collegium.machine.encryption import parse_recipients
 from deploy.hub import chain, steps
 from deploy.hub.backup import back_up_data
+from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.folders import make_folders
 from deploy.hub.init import lock_hub
 from deploy.hub.restore import require_stopped
@@ -40,7 +41,8 @@ def upgrade(
         if (revision := steps.read_schema_revision(settings)) is None:
             raise bad_input("the database is empty: run `collegium hub init`", "no_hub")
         # Contracts are immutable, so a version built for different ones must not touch this hub.
-        chain.require_contracts(settings.chain_rpc_url(), settings.deployment())
+        with ensure_chain_runs(settings):
+            chain.require_contracts(settings.chain_rpc_url(), settings.deployment())
         is_old = revision != revisions()[-1]
         if is_old:
             require_stopped(settings)

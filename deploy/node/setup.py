@@ -4,7 +4,7 @@ import json
 import os
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -230,6 +230,9 @@ def _require_ca_folder(config: NodeConfig) -> Path:
 
 def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: SigningKey | None) -> None:
     """Create the node's files. ``node.toml`` comes last, so that a failed run can use other options."""
+    # Only an operator who names the hub as the endpoint trusts the hub's CA for the chain.
+    if invite.hub_ca is not None and options.rpc_url == f"{invite.hub_url.rstrip('/')}/v1/rpc":
+        options = replace(options, own_ca="\n".join(filter(None, (options.own_ca, invite.hub_ca))))
     settings, network = _build_settings(invite, options)
     atomic_write(folder / "deployment.json", invite.deployment.to_json())
     for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", options.own_ca)):

@@ -108,7 +108,15 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
     database, replica = open_database(settings), connect_database(replica_url)
     try:
         yield ProjectionRepair(
-            database, Replica(replica, reader, SystemClock(), deployment.block, settings.confirmations)
+            database,
+            Replica(
+                replica,
+                reader,
+                SystemClock(),
+                deployment.block,
+                settings.confirmations,
+                tracks_idle_time=deployment.has_builtin_chain,
+            ),
         )
     except ChainError as error:
         raise CommandError(f"{error}; run the command again", code="chain_error") from error

@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 
 from contracts.protocol.events import NodeDismissed, SignerRotated
@@ -16,6 +16,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, translate_chain_event
 from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
 
+_IDLE_STEP_S = 30
 _BATCH_BLOCKS = 500
 _RECENT_BLOCKS = 10_000
 """Each of the latest blocks is read. Older ones are taken as final, and skipped if they have no events."""
@@ -54,6 +55,8 @@ class Indexer:
         first_block: The block in which the contracts were deployed.
         confirmations: Number of later blocks after which a block is final.
         until: If set, indexing stops at this block instead of the head.
+        tracks_idle_time: The chain runs on this machine's clock and adds no blocks while idle. The last
+            block's stored time, which the hub takes for the chain's time, then follows the clock.
     """
 
     database: Database
@@ -62,6 +65,7 @@ class Indexer:
     first_block: int
     confirmations: int
     until: Block | None = None
+    tracks_idle_time: bool = False
     _lower_since_unix_s: int | None = field(default=None, init=False)
 
     def run_once(self) -> bool:
@@ -87,6 +91,8 @@ class Indexer:
             if head.number < self.first_block:
                 return False
         elif last.hash == head.hash:
+            if self.tracks_idle_time and self.clock.now_unix_s() >= last.timestamp_unix_s + _IDLE_STEP_S:
+                self.set_time(last, self.clock.now_unix_s())
             return False
         elif self.reader.block(last.number).hash != last.hash:
             self._rewind(last, head)
@@ -96,6 +102,13 @@ class Indexer:
                 self._apply(part, last)
                 last = part.last
         return True
+
+    def set_time(self, last: Block, unix_s: int) -> None:
+        """Store the chain's time, unless ``last`` is no longer the last indexed block."""
+        with self.database.write() as unit:
+            if unit[ProjectionRepository].last_block() == last:
+                final = max(last.number - self.confirmations, -1)
+                unit[ProjectionRepository].set_last_block(replace(last, timestamp_unix_s=unix_s), final)
 
     def rebuild(self) -> None:
         """Rebuild the hub's copy of on-chain state from all contract events, in one database transaction.

@@ -217,7 +217,14 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
     receivers = lease.with_check(outlet.receivers, "post")
     artifacts, retention_s = open_artifacts(settings), settings.artifact_retention_days * DAY_S
     return Worker(
-        indexer=Indexer(database, reader, clock, deployment.block, settings.confirmations),
+        indexer=Indexer(
+            database,
+            reader,
+            clock,
+            deployment.block,
+            settings.confirmations,
+            tracks_idle_time=deployment.has_builtin_chain,
+        ),
         reconciler=Reconciler(
             database,
             reader,

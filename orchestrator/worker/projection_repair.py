@@ -32,6 +32,8 @@ class Replica(Indexer):
             indexer.rebuild()
         else:
             indexer.run_once()
+        if self.tracks_idle_time and (indexed := _last_block(self.database)) is not None:
+            self.set_time(indexed, until.timestamp_unix_s)
         if _last_block(self.database) != until:
             raise ChainError("the chain was reorganised while it was read")
 
@@ -65,6 +67,8 @@ class ProjectionRepair:
                 on_chain = None if until is None else until.hash
                 return f"chain_cursor, id 1: hash is {last.hash!r}, but {on_chain!r} on chain", last
             assert until is not None, "the head is a block"
+            if self.replica.tracks_idle_time and last is not None:
+                until = replace(until, timestamp_unix_s=max(until.timestamp_unix_s, last.timestamp_unix_s))
             self.replica.follow(until)
             with self.database.read() as stored:
                 if stored[ProjectionRepository].last_block() == last:

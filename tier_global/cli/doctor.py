@@ -88,7 +88,7 @@ def run_node_checks(
     provider = check_provider(config.rpc_url, deployment)
     checks += [each.model_copy(update={"name": f"chain's {each.name}"}) for each in provider]
     try:
-        chain = JsonRpcChainView(config.rpc_url, deployment)
+        chain = connect_chain(config)
         with translate_chain_errors():
             problem = describe_wrong_contracts(config.rpc_url, deployment)
         version = f"the contracts' code is that of version {deployment.contract_version}"

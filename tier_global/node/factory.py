@@ -20,7 +20,7 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.database import NodeDatabase
 from tier_global.node.inner import InnerBackend, InnerProcess
 from tier_global.node.node import Node
-from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.chain_view import ChainCheckpoint, JsonRpcChainView
 from tier_global.rounds.hub_client import HttpStore
 from tier_global.signer.rules import SignatureLog, ValidatingSigner
 from tier_global.signer.signing import KeySigner, Signer
@@ -28,6 +28,7 @@ from tier_global.signer.unix_socket import SocketSigner
 
 _SIGNED_FILE = "signed.sqlite"
 _DATABASE_FILE = "node.sqlite"
+_CHECKPOINT_FILE = "chain-checkpoint"
 _BUILTIN_BACKEND = "deploy.node.inner_backend:LocalTierBackend"
 RETRY_TIMEOUT_S = 15.0
 """How long to retry an unreachable RPC endpoint or signer before refusing the request."""
@@ -45,7 +46,12 @@ def open_node(config: NodeConfig) -> Iterator[Node]:
     with open_node_database(config) as database:
         yield Node(
             build_signer(config, deployment, RETRY_TIMEOUT_S),
-            JsonRpcChainView(config.rpc_url, deployment, RETRY_TIMEOUT_S),
+            JsonRpcChainView(
+                config.rpc_url,
+                deployment,
+                RETRY_TIMEOUT_S,
+                ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE),
+            ),
             build_inner_process(config),
             partial(build_store, config),
             database,
@@ -85,11 +91,12 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
     """
     deployment = read_deployment(config)
     key = load_signing_key(config)
+    checkpoint = ChainCheckpoint(_get_signature_log_file(config).with_name(_CHECKPOINT_FILE))
     with SignatureLog(_get_signature_log_file(config)) as database:
         yield ValidatingSigner(
             KeySigner(config.address, key, deployment.rounds_domain),
             deployment.rounds_domain,
-            JsonRpcChainView(config.rpc_url, deployment, RETRY_TIMEOUT_S),
+            JsonRpcChainView(config.rpc_url, deployment, RETRY_TIMEOUT_S, checkpoint),
             Clock(),
             database,
         )
@@ -123,7 +130,8 @@ def load_inner_backend(config: NodeConfig) -> InnerBackend:
 
 def connect_chain(config: NodeConfig) -> JsonRpcChainView:
     """Return a view of the contracts through the node's own endpoint. Raises as `read_deployment` does."""
-    return JsonRpcChainView(config.rpc_url, read_deployment(config))
+    checkpoint = ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE, is_read_only=True)
+    return JsonRpcChainView(config.rpc_url, read_deployment(config), checkpoint=checkpoint)
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:

@@ -1,19 +1,62 @@
 """A node's read-only view of the contracts, through its own RPC endpoint."""
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
 from typing import TypeVar
 
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
 from collegium.chain.logs import iter_log_ranges, parse_position
+from collegium.chain.values import parse_bytes, parse_object, parse_quantity
+from collegium.system.files import atomic_write
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Approved, InvalidLogError
 from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView
-from tier_global.errors import ChainUnavailableError, NodeRefusalError
+from tier_global.errors import ChainRewrittenError, ChainUnavailableError, NodeRefusalError
 
 _T = TypeVar("_T")
+
+
+@dataclass(frozen=True)
+class ChainCheckpoint:
+    """The latest block that a node has seen on a hub's built-in chain, which never reorganises.
+
+    Args:
+        file: Holds the block's number and hash.
+        is_read_only: Never write the file, which belongs to another process.
+    """
+
+    file: Path
+    is_read_only: bool = False
+
+    def check(self, rpc: Rpc) -> None:
+        """Raise ``ChainRewrittenError`` unless the chain still has the block; then move on to its head."""
+        seen = self.file.read_text(errors="replace") if self.file.exists() else None
+        head = _identify_block(rpc.head())
+        if head == seen:
+            return
+        if seen is not None:
+            if not re.fullmatch("[0-9]+ 0x[0-9a-f]{64}", seen):
+                raise ChainUnavailableError(f"{self.file} is damaged: delete it")
+            number = int(seen.split()[0])
+            block = rpc.request("eth_getBlockByNumber", hex(number), False)
+            if block is None or _identify_block(block) != seen or int(head.split()[0]) <= number:
+                raise ChainRewrittenError(
+                    f"the hub's chain was rewritten or restored from a backup: it has lost block {seen}. "
+                    f"Ask the council why; to accept the new history, delete {self.file}"
+                )
+        if not self.is_read_only:
+            atomic_write(self.file, head.encode())
+
+
+def _identify_block(block: object) -> str:
+    header = parse_object(block, "block")
+    digest = parse_bytes(header.get("hash"), "hash of a block", length=32)
+    return f"{parse_quantity(header.get('number'), 'number of a block')} 0x{digest.hex()}"
 
 
 class JsonRpcChainView:
@@ -23,15 +66,23 @@ class JsonRpcChainView:
         rpc_url: The endpoint's URL.
         deployment: The chain ID and contract addresses.
         retry_timeout_s: How long to retry while the endpoint does not respond.
+        checkpoint: Checked after every read, if the chain is the hub's built-in one.
     """
 
-    def __init__(self, rpc_url: str, deployment: Deployment, retry_timeout_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        rpc_url: str,
+        deployment: Deployment,
+        retry_timeout_s: float = 0.0,
+        checkpoint: ChainCheckpoint | None = None,
+    ) -> None:
         # Imported late: web3 is slow to import, and several of a node's processes never read the chain.
         from collegium.chain.bindings import ContractReader
 
         self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
         self.deployment = deployment
         self._views = ContractReader(self.rpc, deployment.addresses)
+        self._checkpoint = checkpoint if deployment.has_builtin_chain else None
 
     def round(self, task: int, round_number: int) -> RoundView:
         """Return a round's state. Its phase is NONE if the round was never requested."""
@@ -39,7 +90,7 @@ class JsonRpcChainView:
 
     def task(self, task: int) -> TaskView:
         """Return a task's state; raise NodeRefusalError if the task does not exist."""
-        with translate_chain_errors():
+        with self._reading():
             try:
                 return self._views.task(task)
             except ContractRevertError as error:
@@ -58,7 +109,7 @@ class JsonRpcChainView:
         from collegium.chain.bindings import LogDecoder, encode_topics
 
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
-        with translate_chain_errors():
+        with self._reading():
             backwards = range(self.rpc.request_int("eth_blockNumber"), self.deployment.block - 1, -1)
             for _, logs in iter_log_ranges(self.rpc, [self.deployment.tasks], topics, backwards):
                 if logs:
@@ -90,8 +141,18 @@ class JsonRpcChainView:
         Raises:
             ChainUnavailableError: The call failed or its result cannot be decoded.
         """
-        with translate_chain_errors():
+        with self._reading():
             return self._views.read(kind, contract, function, *arguments)
+
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        with translate_chain_errors():
+            try:
+                yield
+            finally:
+                # Also after a failure, which a rewritten history may have caused.
+                if self._checkpoint is not None:
+                    self._checkpoint.check(self.rpc)
 
 
 @contextmanager

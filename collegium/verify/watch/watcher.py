@@ -140,7 +140,8 @@ class Watcher:
                         f"round {doubted[0]} is right only if {verdict.condition}: it is signed when most "
                         "voters have built on it, or when a second --rpc-url confirms it"
                     )
-            if (age_s := now_unix_s - status.block_time_unix_s) > self._config.stale_s:
+            age_s = now_unix_s - status.block_time_unix_s
+            if age_s > self._config.stale_s and not self._config.deployment.has_builtin_chain:
                 outage = (
                     f"the newest confirmed block is {age_s} s old: the chain or the endpoint has stalled, "
                     "or this machine's clock is ahead"

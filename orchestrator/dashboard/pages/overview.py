@@ -11,6 +11,7 @@ from starlette.concurrency import run_in_threadpool
 from collegium.web.errors import UnavailableError
 from collegium.web.keyset import NEWEST
 from contracts.api.ledger import IntentStatus
+from contracts.protocol.deployment import Deployment
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.dashboard.assets import missing_vendor_files
@@ -59,6 +60,7 @@ def show_overview(ctx: PageContextDep) -> Response:
             consortium=consortium,
             overview=build_overview(consortium, ctx.session),
             tasks=shown,
+            has_builtin_chain=ctx.services[Deployment].has_builtin_chain,
             accuracies=load_first_and_last_accuracy(consortium, shown),
             events=consortium.unit[StreamRepository].newest(ctx.session, _EVENTS, kinds=_ACTIVITY_EVENTS),
         )

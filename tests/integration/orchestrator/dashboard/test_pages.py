@@ -234,6 +234,12 @@ def test_no_page_names_an_update_before_its_seal_is_opened(scenario: Scenario, b
     assert secret in browser.get("/tasks/1/rounds/1").text
 
 
+def test_overview_discloses_a_builtin_chain(browser: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert 'id="builtin-chain"' not in browser.get("/").text
+    monkeypatch.setattr("contracts.protocol.deployment.Deployment.has_builtin_chain", True)
+    assert 'id="builtin-chain"' in browser.get("/").text
+
+
 def test_a_file_is_given_only_when_the_chain_names_it(scenario: Scenario) -> None:
     scenario.set_up_task()
     scenario.artifacts.put(sealed := sha256_digest(b"sealed"), [b"sealed"])

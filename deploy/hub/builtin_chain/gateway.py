@@ -1,0 +1,140 @@
+"""The chain's JSON-RPC endpoint. It forwards only allowed methods, with parameters that it has validated."""
+
+import json
+import math
+import re
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Annotated, Any, Literal
+
+from pydantic import BaseModel, Field, StrictBool, TypeAdapter, ValidationError
+
+from collegium.chain.endpoint import MAX_BATCH_REQUESTS
+from deploy.hub.builtin_chain.anvil import BLOCK_GAS_LIMIT
+from deploy.hub.builtin_chain.journal import JournaledChain, build_error
+
+MAX_REQUEST_BYTES = 1 << 20
+_MAX_RESPONSE_BYTES = 16 << 20
+_MAX_BATCH_S = 5.0
+_TIMED_OUT = build_error("the call or batch takes too long: send a smaller one", -32005)
+_MIN_GAS = 21_000
+_CALLS = ("eth_call", "eth_estimateGas")
+_READS = (
+    *("eth_blockNumber", "eth_chainId", "eth_gasPrice", "eth_maxPriorityFeePerGas", "eth_getBalance"),
+    *("eth_getBlockByHash", "eth_getBlockByNumber", "eth_getCode", "eth_getLogs"),
+    *("eth_getTransactionByHash", "eth_getTransactionCount", "eth_getTransactionReceipt"),
+)
+# Legacy, EIP-2930 and EIP-1559. Anvil knows more types, such as unsigned deposits that mint currency.
+_TRANSACTION = re.compile(r"0x(01|02|f)[0-9a-f]+", re.IGNORECASE)
+
+_Word = Annotated[str, Field(pattern=r"^[0-9A-Za-z]+$")]
+_Words = Annotated[list[_Word], Field(max_length=100)] | _Word | None
+_Key = Literal[
+    "from", "to", "data", "input", "value", "gas", "address", "topics", "fromBlock", "toBlock", "blockHash"
+]
+_Object = dict[_Key, Annotated[list[_Words], Field(max_length=100)] | _Word | None]
+
+
+class _Request(BaseModel):
+    id: int | str | None = None
+    method: str
+    # The third parameter of a call would override the state.
+    params: Annotated[list[_Word | StrictBool | _Object], Field(max_length=2)] = []
+
+
+_BODY: TypeAdapter[_Request | list[_Request]] = TypeAdapter(
+    _Request | Annotated[list[_Request], Field(min_length=1, max_length=MAX_BATCH_REQUESTS)]
+)
+
+
+def _respond(chain: JournaledChain, body: bytes) -> str:
+    try:
+        parsed = _BODY.validate_json(body)
+    except ValidationError:
+        return json.dumps(build_error("invalid request, unsupported parameter or oversized batch", -32600))
+    responses: list[str] = []
+    deadline_s = time.monotonic() + _MAX_BATCH_S
+    for request in parsed if isinstance(parsed, list) else [parsed]:
+        if time.monotonic() > deadline_s:
+            return json.dumps(_TIMED_OUT)
+        responses.append(json.dumps(_forward(chain, request, deadline_s) | {"id": request.id}))
+        if sum(map(len, responses)) > _MAX_RESPONSE_BYTES:
+            return json.dumps(build_error("response too large: request less", -32005))
+    return f"[{','.join(responses)}]" if isinstance(parsed, list) else responses[0]
+
+
+def _forward(chain: JournaledChain, request: _Request, deadline_s: float) -> dict[str, Any]:
+    first = request.params[0] if request.params else None
+    if request.method in _READS:
+        return chain.read(request.method, *request.params)
+    if request.method in _CALLS:
+        if isinstance(first, dict):
+            gas = str(first.get("gas") or hex(BLOCK_GAS_LIMIT))
+            if re.fullmatch(r"0x[0-9a-fA-F]{1,16}", gas) and int(gas, 16) <= BLOCK_GAS_LIMIT:
+                call = partial(_call, chain, first, request.params[1:])
+                response = call(int(gas, 16))
+                if request.method == "eth_call" or "error" in response:
+                    return response
+                return _estimate_gas(call, int(gas, 16), deadline_s)
+        return build_error(f"expected a call with at most {BLOCK_GAS_LIMIT} gas")
+    if request.method == "eth_sendRawTransaction":
+        if isinstance(first, str) and _TRANSACTION.fullmatch(first):
+            return chain.send(first)
+        return build_error("expected a signed transaction of type 0, 1 or 2")
+    return build_error("the hub's built-in chain does not offer this method", -32601)
+
+
+def _call(chain: JournaledChain, fields: _Object, block: Sequence[object], gas: int) -> dict[str, Any]:
+    return chain.read("eth_call", {**fields, "gas": hex(gas)}, *block)
+
+
+def _estimate_gas(call: Callable[[int], dict[str, Any]], enough: int, deadline_s: float) -> dict[str, Any]:
+    """Bisect to within 2%. Anvil's own search has no deadline, and can block the chain for half a minute."""
+    too_little = _MIN_GAS - 1
+    while enough > too_little * 1.02:
+        if time.monotonic() > deadline_s:
+            return _TIMED_OUT
+        gas = math.isqrt(too_little * enough)
+        too_little, enough = (gas, enough) if "error" in call(gas) else (too_little, gas)
+    return {"jsonrpc": "2.0", "result": hex(enough)}
+
+
+class _Server(ThreadingHTTPServer):
+    request_queue_size = 256
+
+
+@contextmanager
+def serve_chain(chain: JournaledChain, port: int) -> Iterator[None]:
+    """Serve the chain on a loopback port during the block. Other machines reach it through nginx."""
+
+    class Handler(BaseHTTPRequestHandler):
+        timeout = 10
+
+        def do_POST(self) -> None:
+            length = self.headers.get("Content-Length", "")
+            if not re.fullmatch("[0-9]{1,9}", length) or int(length) > MAX_REQUEST_BYTES:
+                self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+                return
+            # Either the client has left, or the chain has failed, which its next `seal` reports.
+            with suppress(OSError):
+                body = _respond(chain, self.rfile.read(int(length))).encode()
+                self.send_response(HTTPStatus.OK)
+                self.send_header("Content-Type", "application/json")
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                self.wfile.write(body)
+
+        def log_message(self, format: str, *args: object) -> None:
+            """Write no access log."""
+
+    with _Server(("127.0.0.1", port), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.1,), daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()

@@ -1,0 +1,241 @@
+"""A hub without an external chain: rounds, crashes, hostile requests, backups and rewritten history."""
+
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import httpx
+import psutil
+import pytest
+from eth_account import Account
+
+from collegium.chain.client import Rpc
+from collegium.chain.errors import RpcRejectedError
+from collegium.cli.output import CommandError
+from collegium.machine.units import COLLEGIUM_PROGRAM
+from collegium.verify.checks import verify_task
+from contracts.protocol.deployment import BUILTIN_CHAIN_ID
+from contracts.protocol.phase import Phase
+from contracts.protocol.signatures import derive_address
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.hub.builtin_chain.gateway import MAX_REQUEST_BYTES
+from deploy.hub.builtin_chain.journal import open_chain
+from deploy.hub.builtin_chain.service import ensure_chain_runs
+from deploy.hub.chain import check_chain
+from deploy.hub.components import Component, listen_addresses
+from deploy.hub.folders import journal_file
+from deploy.hub.proxy import ProxySettings
+from orchestrator.chain.projection.lookups import chain_time_unix_s
+from orchestrator.composition import open_database
+from orchestrator.worker.loop import build_worker
+from tests.chain.anvil import RICH_KEYS, Anvil
+from tests.chain.hub_folder import COUNCIL, HubFolder
+from tests.chain.world import COUNCIL_KEYS, MEMBERS, World, wait_until
+from tests.support.backup_keys import RECIPIENT, write_identity
+from tests.support.orchestrator_double_rig import ClockDouble
+from tests.support.programs import require_program
+from tier_global.errors import ChainRewrittenError
+from tier_global.rounds.chain_view import ChainCheckpoint, JsonRpcChainView
+
+
+class SelfMining(Anvil):
+    def mine(self, blocks: int = 1) -> None:
+        wait_until(lambda: not Rpc(self.rpc_url).head()["transactions"], "an empty block")
+
+
+@pytest.fixture(scope="module")
+def new_hub(tmp_path_factory: pytest.TempPathFactory) -> HubFolder:
+    port = reserve_port()
+    hub = HubFolder(tmp_path_factory.mktemp("builtin") / "hub", SelfMining(f"http://127.0.0.1:{port}", 0))
+    options = [each for each in hub.options() if "rpc-url" not in each and "confirmations" not in each]
+    init = ("hub", "init", *options, *COUNCIL, f"--set=chain_port={port}")
+    # The commands export their settings.
+    with patch.dict(os.environ):
+        for wrong in ("--set=confirmations=1", f"--token={MEMBERS[0]}", "--rpc-url=http://elsewhere"):
+            hub.run_failing(2, *init, wrong)
+            assert not hub.config.exists()
+        hub.run(*init)
+        assert hub.run(*init)["created"] == []
+    return hub
+
+
+@pytest.fixture
+def hub(new_hub: HubFolder, tmp_path: Path) -> Iterator[HubFolder]:
+    with patch.dict(os.environ):
+        yield HubFolder(shutil.copytree(new_hub.folder, tmp_path / "hub"), new_hub.anvil)
+
+
+def sign_transfer(key: str = COUNCIL_KEYS[0], **changes: Any) -> str:
+    fields = {"chainId": BUILTIN_CHAIN_ID, "nonce": 0, "to": MEMBERS[1], "gas": 21_000, "gasPrice": 10**10}
+    return "0x" + bytes(Account.sign_transaction(fields | changes, key).raw_transaction).hex()
+
+
+def accepts_connections(address: tuple[str, int]) -> bool:
+    with socket.socket() as connection:
+        connection.settimeout(5)
+        return connection.connect_ex(address) == 0
+
+
+@contextmanager
+def running(command: list[str], address: tuple[str, int]) -> Iterator[psutil.Process]:
+    with subprocess.Popen(command) as process:
+        try:
+            wait_until(lambda: accepts_connections(address), "the port to open")
+            yield psutil.Process(process.pid)
+        finally:
+            process.terminate()
+
+
+def test_round_survives_a_kill_and_deadlines_pass_without_blocks(
+    hub: HubFolder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rpc, journal = Rpc(hub.anvil.rpc_url), journal_file(hub.settings)
+    start = [str(COLLEGIUM_PROGRAM), "hub", "start", "--only=chain", f"--config={hub.config}"]
+    with running(start, listen_addresses(hub.settings)[Component.CHAIN]) as process:
+        (anvil,) = process.children()
+        (listener,) = anvil.net_connections("tcp")
+        host, port = tuple(listener.laddr)
+        assert not any(accepts_connections((each, port)) for each in (host, "127.0.0.1"))
+        for nonce, key in enumerate(RICH_KEYS):
+            rpc.request(
+                "eth_sendRawTransaction", sign_transfer(nonce=nonce, to=derive_address(key), value=10**21)
+            )
+        world = World.build(hub.anvil, tmp_path)
+        task = world.create_task()
+        world.play_round(task)
+        world.open_round(task)
+        head = rpc.head()
+        process.kill()
+    wait_until(lambda: not Path(f"/proc/{anvil.pid}/exe").exists(), "Anvil to die")
+    acknowledged = journal.read_bytes()
+    journal.write_bytes(acknowledged + b'{"time_unix_s":17')
+
+    with ensure_chain_runs(hub.settings):
+        assert rpc.headers([int(head["number"], 16)]) == [head]
+        assert world.phase(task, 1) is Phase.FINAL
+        assert verify_task(hub.anvil.rpc_url, world.artifacts, world.deployment, task).wrong is None
+        assert not world.reader.is_due(task)
+        later_unix_s = time.time() + 1_002
+        monkeypatch.setattr(time, "time", lambda: later_unix_s)
+        assert world.reader.is_due(task)
+        assert journal.read_bytes() == acknowledged
+        world.close_phase(task)
+        assert world.phase(task, 2).closed
+
+
+def test_hub_keeps_time_while_the_chain_is_idle(hub: HubFolder) -> None:
+    with open_chain(journal := journal_file(hub.settings)) as chain:
+        chain.seal()
+        before = journal.read_bytes()
+        chain.seal()
+    with ensure_chain_runs(hub.settings):
+        assert {each.state for each in check_chain(hub.settings)} == {"ok"}
+        indexer = build_worker(hub.settings.model_copy(update={"flower_home": None})).indexer
+        with closing(open_database(hub.settings)) as database:
+            indexer.database, indexer.clock = database, ClockDouble(int(time.time()) + 40 * 86_400)
+            assert (indexer.run_once(), indexer.run_once()) == (True, False)
+            with database.read() as unit:
+                assert chain_time_unix_s(unit, indexer.clock) == indexer.clock.now_unix_s()
+        hub.run("hub", "projection", "check")
+    assert journal.read_bytes() == before
+
+
+def test_hostile_requests_change_nothing(hub: HubFolder) -> None:
+    rpc, before = Rpc(hub.anvil.rpc_url), journal_file(hub.settings).read_bytes()
+    endless = {"data": "0x5b5f56"}
+    transactions = [
+        *(sign_transfer(RICH_KEYS[0], gasPrice=price) for price in (0, 10**10)),
+        *(sign_transfer(nonce=1), sign_transfer(chainId=1), sign_transfer(gas=10**9), "0x7ec0", "0x02c0"),
+    ]
+    requests: list[tuple[Any, ...]] = [
+        ("anvil_setBalance", MEMBERS[0], "0x1"),
+        *((method,) for method in ("evm_mine", "anvil_reset", "eth_accounts", "eth_call")),
+        *((f"eth_send{kind}Transaction", {"from": MEMBERS[0]}) for kind in ("", "Unsigned")),
+        ("eth_call", endless | {"gas": hex(1 << 60)}, "latest"),
+        ("eth_call", {"to": MEMBERS[0]}, "latest", {}),
+        ("eth_getCode", '"]}{"method":"evm_mine"}'),
+        *(("eth_sendRawTransaction", each) for each in transactions),
+    ]
+    with ensure_chain_runs(hub.settings), httpx.Client(trust_env=False) as client:
+        for request in requests:
+            with pytest.raises(RpcRejectedError):
+                rpc.request(*request)
+        url, allowed = hub.anvil.rpc_url, {"method": "eth_chainId"}
+        assert "error" in client.post(url, json={"method": "eth_call", "params": [endless]}).json()
+        assert "error" in client.post(url, json=[allowed, {"method": "evm_mine"}]).json()[1]
+        assert "error" in client.post(url, json=[allowed] * 101).json()
+        assert "error" in client.post(url, content=b"[" * 100_000).json()
+        assert journal_file(hub.settings).read_bytes() == before
+        rpc.request("eth_sendRawTransaction", sign_transfer())
+        assert len(rpc.head()["transactions"]) == 1
+
+
+@pytest.mark.system
+def test_proxy_serves_the_chain(hub: HubFolder) -> None:
+    require_program("nginx")
+    settings = hub.settings
+    (proxy := ProxySettings.from_settings(settings)).write()
+    url, trust = f"{settings.public_url}/v1/rpc", ssl.create_default_context(cafile=settings.ca_file)
+    with (
+        ensure_chain_runs(settings),
+        running(proxy.command(), settings.proxy_address),
+        httpx.Client(verify=trust, trust_env=False) as client,
+    ):
+        assert client.post(url, json={"method": "eth_chainId"}).json()["result"] == hex(BUILTIN_CHAIN_ID)
+        assert client.get(url).status_code == 403
+        assert client.post(url, content=bytes(MAX_REQUEST_BYTES + 1)).status_code == 413
+
+
+def test_block_that_cannot_be_saved_is_never_shown(hub: HubFolder) -> None:
+    with open_chain(journal_file(hub.settings)) as chain:
+        with patch("os.fsync", side_effect=OSError("full")), pytest.raises(OSError, match="full"):
+            chain.send(sign_transfer())
+        with pytest.raises(OSError, match="full"):
+            chain.read("eth_blockNumber")
+
+
+def test_journal_is_refused_if_in_use_or_damaged(hub: HubFolder) -> None:
+    journal = journal_file(hub.settings)
+    with open_chain(journal), pytest.raises(CommandError) as in_use, open_chain(journal):
+        pass
+    lines = journal.read_bytes().splitlines(keepends=True)
+    journal.write_bytes(b"".join(lines[:2] + lines[3:]))
+    with pytest.raises(CommandError) as damaged, open_chain(journal):
+        pass
+    assert (in_use.value.code, damaged.value.code) == ("hub_runs", "damaged_chain")
+
+
+def test_restore_keeps_later_blocks_and_nodes_notice_lost_ones(hub: HubFolder, tmp_path: Path) -> None:
+    data, keys, checkpoint = tmp_path / "data", tmp_path / "keys", ChainCheckpoint(tmp_path / "checkpoint")
+    restore = ("hub", "restore", data, "--keys", keys, "--identity", write_identity(tmp_path))
+    view = JsonRpcChainView(hub.anvil.rpc_url, hub.settings.deployment(), checkpoint=checkpoint)
+    with ensure_chain_runs(hub.settings):
+        hub.run("hub", "backup", "--recipient", RECIPIENT, "--out", data, "--keys-out", keys)
+        saved_head = view.rpc.head()
+        view.node(MEMBERS[0])
+        view.rpc.request("eth_sendRawTransaction", sign_transfer())
+        view.node(MEMBERS[0])
+    hub.run(*restore, "--replace")
+    hub.run("hub", "upgrade")
+    with ensure_chain_runs(hub.settings):
+        view.node(MEMBERS[0])
+
+    shutil.rmtree(hub.folder)
+    hub.run(*restore)
+    with ensure_chain_runs(hub.settings):
+        assert view.rpc.head() == saved_head
+        # The new history is first shorter, then as long, then longer.
+        for nonce in range(3):
+            with pytest.raises(ChainRewrittenError):
+                view.task(1)
+            view.rpc.request("eth_sendRawTransaction", sign_transfer(nonce=nonce, value=1))
+        checkpoint.file.unlink()
+        view.node(MEMBERS[0])
