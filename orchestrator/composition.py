@@ -90,7 +90,7 @@ def build_services(
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         RefusalLog(unaudited, clock.now_unix_s),
         DraftService(database, artifacts, actions),
-        EvidenceService(database, artifacts, deployment),
+        EvidenceService(database, artifacts, deployment, options.rpc_urls),
         EventFeed(database, tokens.filter_valid),
         ArtifactService(
             database,

@@ -29,6 +29,7 @@ class AppOptions:
         artifact_retention_days: Days until an unreferenced artifact is deleted; 0 for never.
         hub_ca: Certificates (PEM) of the hub's private CA, which invites include.
         roles: Maps the identity provider's groups to roles.
+        rpc_urls: The chain's endpoints, from which evidence bundles get their events.
     """
 
     public_url: str = "http://127.0.0.1:8080"
@@ -39,6 +40,7 @@ class AppOptions:
     artifact_retention_days: int = ARTIFACT_RETENTION_DAYS
     hub_ca: str | None = None
     roles: dict[str, RoleGrant] = field(default_factory=dict)
+    rpc_urls: tuple[str, ...] = field(default=(), repr=False)
 
     @property
     def is_https(self) -> bool:

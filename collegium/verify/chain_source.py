@@ -80,9 +80,9 @@ class ChainSource:
         ChainError: The endpoint is unreachable, serves another chain, or has not reached the deployment.
     """
 
-    def __init__(self, rpc_url: str, deployment: Deployment) -> None:
+    def __init__(self, rpc: str | Rpc, deployment: Deployment) -> None:
         self._deployment = deployment
-        self._rpc = open_rpc(rpc_url, deployment)
+        self._rpc = open_rpc(rpc, deployment) if isinstance(rpc, str) else rpc
         self.history: EventHistory | None = None
         self.move_to_latest()
 
@@ -98,7 +98,7 @@ class ChainSource:
                 f"the endpoint is at block {self.block}, but the contracts were deployed at block "
                 f"{deployment.block}; wait until it has caught up"
             )
-        self._head = self._block(self.block)
+        self._head = self.read_block(self.block)
 
     def rewind_to(self, block: int) -> None:
         """Make later reads see the chain as of an earlier block, such as one that all RPC endpoints have.
@@ -107,7 +107,7 @@ class ChainSource:
             ChainError: The endpoint does not serve that block.
         """
         self.block = block
-        self._head = self._block(block)
+        self._head = self.read_block(block)
 
     @property
     def block_time_unix_s(self) -> int:
@@ -155,7 +155,7 @@ class ChainSource:
         if last - (self.history.block if self.history else self._deployment.block) < _RECENT_BLOCKS:
             return False
         # The hash is read first, so that a reorganisation during the search invalidates the result.
-        block_hash = self._block(last).hash
+        block_hash = self.read_block(last).hash
         self.history = EventHistory(self._events(last), last, block_hash)
         return True
 
@@ -206,7 +206,7 @@ class ChainSource:
         count = self._task_view(task).rounds_closed
         if last is None:
             return count == 0
-        return count == last.round and self._block(last.block).hash == last.block_hash
+        return count == last.round and self.read_block(last.block).hash == last.block_hash
 
     # Views
 
@@ -290,7 +290,8 @@ class ChainSource:
 
     # Blocks and logs
 
-    def _block(self, number: int) -> Block:
+    def read_block(self, number: int) -> Block:
+        """Return a block's hash and timestamp. Raises ``ChainError``."""
         return self._blocks({number})[number]
 
     def _blocks(self, numbers: set[int]) -> dict[int, Block]:
@@ -300,7 +301,7 @@ class ChainSource:
     def _events(self, last: int) -> tuple[LoggedEvent, ...]:
         """Return all events of the contracts up to a block, in chain order."""
         old = self.history
-        if old is None or old.block > last or self._block(old.block).hash != old.block_hash:
+        if old is None or old.block > last or self.read_block(old.block).hash != old.block_hash:
             self.history = None
             return self._search_events(range(self._deployment.block, last + 1))
         return old.events + self._search_events(range(old.block + 1, last + 1))

@@ -24,7 +24,7 @@ from collegium.verify.command import (
     time_limit,
 )
 from collegium.verify.errors import InvalidInputError
-from collegium.verify.evidence import verify_bundle
+from collegium.verify.evidence import verify_bundle, verify_bundle_offline
 from collegium.verify.rendering import print_log_line, print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
@@ -47,8 +47,8 @@ _watch_option = partial(typer.Option, rich_help_panel=_WATCHING)
 def verify(
     context: typer.Context,
     task: TaskOption,
-    rpc_url: RpcUrlsOption,
     deployment: DeploymentOption,
+    rpc_url: RpcUrlsOption = [],  # noqa: B006
     artifacts: Annotated[
         str | None,
         typer.Option(
@@ -60,6 +60,12 @@ def verify(
         Path | None,
         typer.Option(help="An evidence bundle to use instead of --artifacts; its audit log is checked too."),
     ] = None,
+    offline: Annotated[
+        bool,
+        typer.Option(
+            "--offline", help="Use the bundle's signed events instead of --rpc-url. Needs --signers."
+        ),
+    ] = False,
     anchored_by: Annotated[
         list[str] | None,
         typer.Option(
@@ -97,6 +103,8 @@ def verify(
     with no_verdict_on_error(as_json):
         if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
             raise InvalidInputError("--bundle takes no --watch, --artifacts or --token-file")
+        if not (offline or rpc_url):
+            raise InvalidInputError("pass --rpc-url, or --bundle with --offline")
         if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
             raise InvalidInputError("--anchored-by takes an address, and needs --bundle")
         with time_limit(timeout_s):
@@ -106,6 +114,14 @@ def verify(
             at = Deployment.parse(read_text(deployment).encode())
         if not watch:
             _refuse_watch_options(context)
+        if offline:
+            if bundle is None or known is None or anchored_by or _is_given(context, "rpc_url"):
+                raise InvalidInputError(
+                    "--offline needs --bundle and --signers, and takes no --rpc-url or --anchored-by"
+                )
+            with time_limit(timeout_s):
+                verdict = verify_bundle_offline(bundle, at, task, known, facts)
+            _end_with(verdict, as_json)
         if bundle is not None:
             with time_limit(timeout_s):
                 verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())

@@ -16,7 +16,7 @@ from collegium.verify.chain_source import ChainSource
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.deployed import check_contracts
 from collegium.verify.errors import NO_VERDICT_ERRORS
-from collegium.verify.facts import TaskFacts
+from collegium.verify.facts import Block, TaskFacts
 from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event
@@ -95,6 +95,10 @@ class CrossCheckedChain:
             UnknownTaskError: There is no such task.
         """
         return all(self._ask_each(lambda chain: chain.is_last_closed(task, last)))
+
+    def read_block(self, number: int) -> list[Block]:
+        """Return a block as each endpoint shows it. Raises ``ChainError``."""
+        return self._ask_each(lambda chain: chain.read_block(number))
 
     def read_task(self, task: int, compare: Comparison) -> TaskFacts:
         """Check the contracts' code and read the task's data at every endpoint; return it if all agree.

@@ -1,4 +1,4 @@
-"""Verifies an evidence bundle, an untrusted zip of artifacts and the audit log, against the chain.
+"""Verifies an evidence bundle, an untrusted zip of artifacts, chain data and the audit log.
 
 Nothing is extracted to a path that the bundle chooses.
 """
@@ -10,6 +10,8 @@ import tempfile
 import zipfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 from typing import IO
 
@@ -18,9 +20,13 @@ from pydantic import ValidationError
 from collegium.verify import checks
 from collegium.verify.anchors import read_anchors
 from collegium.verify.artifact_source import read_or_map
-from collegium.verify.comparison import build_mismatch
+from collegium.verify.cache import Cache
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
+from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.errors import InvalidInputError, VerificationError
+from collegium.verify.facts import TaskFacts
 from collegium.verify.signers import PinnedSigners
+from collegium.verify.snapshot import read_snapshot
 from collegium.verify.verdict import MISSING, AuditLogFacts, Suspect, Verdict
 from contracts.adapter.manifest import Buffer
 from contracts.audit import evidence
@@ -32,10 +38,16 @@ from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 MAX_READ_BYTES = 64 << 20
 """The size limit of what is read into memory at once: the zip's central directory, and the index."""
+_MAX_CHAIN_BYTES = 512 << 20
 _CHUNK_BYTES = 1 << 20
 _FILES = (evidence.README, evidence.INDEX, evidence.DEPLOYMENT, evidence.AUDIT_LOG)
 _DAMAGED = (zipfile.BadZipFile, EOFError, NotImplementedError, OverflowError, ValueError, struct.error)
 _ENCRYPTED = 0x1
+_OFFLINE_NOTES = (
+    "whether the bundle omits events, such as later rounds, a voided round, a dismissal or a new key",
+    "blocks, times, the seeds of the draws, payments and the contracts' code: no signature proves them",
+    "whose keys the signers file lists, and whether they were stolen, even after the task",
+)
 
 
 class Bundle:
@@ -74,6 +86,16 @@ class Bundle:
         with _translate_zip_errors(), self._zip.open(evidence.AUDIT_LOG) as file:
             return list(read_rows(file))
 
+    def read_chain(self) -> TaskFacts | None:
+        """Parse the bundle's unverified chain data, or return None if it has none."""
+        if evidence.CHAIN not in self._zip.namelist():
+            return None
+        if self._zip.getinfo(evidence.CHAIN).file_size > _MAX_CHAIN_BYTES:
+            raise InvalidInputError(f"the bundle's {evidence.CHAIN} has more than {_MAX_CHAIN_BYTES} bytes")
+        with _translate_zip_errors(), self._zip.open(evidence.CHAIN) as file:
+            data = b"".join(iter(lambda: file.read(_CHUNK_BYTES), b""))
+        return read_snapshot(data, self.deployment, self.index.task)
+
     def _small(self, name: str) -> bytes:
         if self._zip.getinfo(name).file_size > MAX_READ_BYTES:
             raise InvalidInputError(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
@@ -92,8 +114,8 @@ def verify_bundle(
 ) -> Verdict:
     """Verify a task with the artifacts in a zip that the hub exported, then check the zip's audit log.
 
-    The task is recomputed from the chain, and the audit log is compared with its on-chain anchors. A mismatch
-    or a tampered log is not raised but returned in ``Verdict.wrong``.
+    The task is recomputed from the chain, the zip's chain data is compared with the chain, and the audit log
+    with its on-chain anchors. A mismatch is not raised but returned in ``Verdict.wrong``.
 
     Args:
         path: The evidence bundle's zip file.
@@ -109,15 +131,9 @@ def verify_bundle(
         ChainError: An endpoint failed.
         OSError: The file cannot be read.
     """
-    if not path.is_file():
-        raise InvalidInputError(f"{path} is not a file")
-    with _SizeLimitedReader(io.FileIO(path)) as file:
-        bundle = Bundle(file)
-        if bundle.deployment != deployment:
-            raise InvalidInputError("the bundle belongs to another deployment than your deployment file")
-        if bundle.index.task != task:
-            raise InvalidInputError(f"the bundle is for task {bundle.index.task}, not for task {task}")
-        verdict = checks.verify_task(rpc_urls, bundle, deployment, task, signers, list_facts)
+    with _open_bundle(path, deployment, task) as bundle:
+        chain, cache = CrossCheckedChain(rpc_urls, deployment), Cache()
+        verdict = checks.verify_at(chain, bundle, task, signers, Comparison(list_facts=list_facts), cache)
         closed, wrong = bundle.index.rounds_closed, verdict.wrong
         if wrong is not None and not (wrong.found == MISSING and (wrong.round or 0) > closed):
             return verdict
@@ -127,17 +143,105 @@ def verify_bundle(
             )
         if (found := len(verdict.checkpoints)) < closed:
             raise VerificationError(f"the bundle has {closed} closed rounds, but the endpoint shows {found}")
+        if (recorded := bundle.read_chain()) is None:
+            note = "the bundle's chain data: it has none, so it cannot be verified once the chain is gone"
+            verdict = verdict.model_copy(update={"notes": (*verdict.notes, note)})
+        else:
+            try:
+                _compare_with_chain(recorded, chain)
+            except MismatchError as mismatch:
+                return verdict.model_copy(update={"wrong": mismatch.wrong})
+            if wrong := _replay(bundle, recorded, signers, Comparison(), cache).wrong:
+                return verdict.model_copy(update={"wrong": wrong})
         # Use the anchors of all endpoints, so that a single one cannot hide an anchor.
         epochs = [*dict.fromkeys(e for url in rpc_urls for e in read_anchors(url, deployment, anchored_by))]
-        try:
-            return _check_audit_log(verdict, bundle.audit_rows(), bundle.index.last_audit_row, epochs)
-        except InvalidAuditRowError as error:
-            return _tampered(verdict, str(error))
+        return _check_audit_log(verdict, bundle, epochs)
 
 
-def _check_audit_log(
-    verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[AnchoredEpoch]
+def verify_bundle_offline(
+    path: Path, deployment: Deployment, task: int, signers: PinnedSigners, list_facts: bool = False
 ) -> Verdict:
+    """Verify a task from the signed events in a bundle, without a chain.
+
+    The verdict is never ``ok``, because a signature does not show what the bundle omits. If ``wrong`` is
+    None, the models follow from the signatures that the bundle holds, and these from the pinned keys.
+
+    Args:
+        path: The evidence bundle's zip file.
+        deployment: The contracts' addresses, from a source that you trust.
+        task: The task's number on chain.
+        signers: Council or node keys that you know independently of the bundle.
+        list_facts: Also list every compared value that agrees.
+
+    Raises:
+        VerificationError: No key is pinned, or the bundle is malformed, has no chain data, or belongs to
+            another deployment or task.
+        OSError: The file cannot be read.
+    """
+    if not signers.pins:
+        raise InvalidInputError(
+            "pin the council or the nodes: anyone can sign a bundle with keys of their own"
+        )
+    with _open_bundle(path, deployment, task) as bundle:
+        if (recorded := bundle.read_chain()) is None:
+            raise InvalidInputError(f"the bundle lacks {evidence.CHAIN}; verify it against the chain")
+        compare = Comparison(list_facts=list_facts)
+        for note in _OFFLINE_NOTES:
+            compare.note_unchecked(note)
+        verdict = _replay(bundle, recorded, signers, compare, Cache())
+        return verdict if verdict.wrong else _check_audit_log(verdict, bundle, [])
+
+
+@contextmanager
+def _open_bundle(path: Path, deployment: Deployment, task: int) -> Iterator[Bundle]:
+    if not path.is_file():
+        raise InvalidInputError(f"{path} is not a file")
+    with _SizeLimitedReader(io.FileIO(path)) as file:
+        bundle = Bundle(file)
+        if bundle.deployment != deployment:
+            raise InvalidInputError("the bundle belongs to another deployment than your deployment file")
+        if bundle.index.task != task:
+            raise InvalidInputError(f"the bundle is for task {bundle.index.task}, not for task {task}")
+        yield bundle
+
+
+def _replay(
+    bundle: Bundle, recorded: TaskFacts, signers: PinnedSigners | None, compare: Comparison, cache: Cache
+) -> Verdict:
+    """Run the verifier on the bundle's own chain data."""
+    verdict = checks.verify_facts(recorded, bundle, compare, signers, cache)
+    wrong, closed = verdict.wrong, len(verdict.checkpoints)
+    if wrong is None and closed != bundle.index.rounds_closed:
+        fact = "the number of closed rounds in the bundle's chain data"
+        wrong = build_mismatch(fact, expected=bundle.index.rounds_closed, found=closed).wrong
+    if wrong is not None and wrong.suspect is not Suspect.NODE:
+        wrong = wrong.model_copy(update={"suspect": Suspect.BUNDLE})
+    return verdict.model_copy(update={"wrong": wrong, "is_offline": True})
+
+
+def _compare_with_chain(recorded: TaskFacts, chain: CrossCheckedChain) -> None:
+    """Raise ``MismatchError`` unless a bundle's events and blocks are the chain's, up to its last block."""
+    live = chain.read_task(recorded.task, compare := Comparison())
+    if recorded.block > live.block:
+        raise VerificationError(
+            f"the bundle is of block {recorded.block}, but the endpoint is at {live.block}"
+        )
+    assert_equal = partial(compare.assert_equal, suspect=Suspect.BUNDLE)
+    events = (each for each in live.events if each.block <= recorded.block)
+    for number, (expected, found) in enumerate(zip_longest(events, recorded.events), start=1):
+        assert_equal(f"event {number} of the bundle", expected=expected, found=found)
+    for number, block in recorded.blocks.items():
+        for shown in [live.blocks[number]] if number in live.blocks else chain.read_block(number):
+            assert_equal(f"block {number} of the bundle", expected=shown, found=block)
+    if recorded.discarded_rounds != live.discarded_rounds:
+        raise VerificationError("the bundle is outdated: a round has been voided since; download a new one")
+
+
+def _check_audit_log(verdict: Verdict, bundle: Bundle, epochs: list[AnchoredEpoch]) -> Verdict:
+    try:
+        rows, stated = bundle.audit_rows(), bundle.index.last_audit_row
+    except InvalidAuditRowError as error:
+        return _tampered(verdict, str(error))
     last = max((row.number for row in rows), default=0)
     # The bundle includes the last closed round, so it must cover everything anchored before that round.
     closed_block = max((each.block for each in verdict.checkpoints), default=0)
@@ -157,7 +261,8 @@ def _check_audit_log(
     anchored = len({number for first, end in intact for number in range(first, end + 1)})
     notes = verdict.notes
     if anchored < len(rows):
-        notes += (f"{len(rows) - anchored} rows of the audit log: no anchor on chain proves them",)
+        why = "their anchors need the chain" if verdict.is_offline else "no anchor on chain proves them"
+        notes += (f"{len(rows) - anchored} rows of the audit log: {why}",)
     return verdict.model_copy(
         update={
             "audit_log": AuditLogFacts(rows=len(rows), anchored_rows=anchored),
@@ -179,7 +284,7 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
     names: set[str] = set()
     for entry in entries:
         name = entry.orig_filename
-        if name not in _FILES and not evidence.ARTIFACT.fullmatch(name):
+        if name not in (*_FILES, evidence.CHAIN) and not evidence.ARTIFACT.fullmatch(name):
             raise InvalidInputError(
                 f"the bundle holds {sanitize_excerpt(name)!r}, which is not an expected file"
             )

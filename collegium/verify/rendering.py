@@ -89,8 +89,11 @@ def _print_result(verdict: Verdict, console: Console) -> None:
     for note in verdict.notes:
         print_line(console, f"not checked: {note}", "yellow")
     print_line(console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages")
+    if verdict.is_offline:
+        print_line(
+            console, "OFFLINE: all data comes from the bundle; none was compared with a chain", "yellow"
+        )
     if log := verdict.audit_log:
-        print_line(console, "bundle: artifacts and audit log only; chain data comes from your endpoint")
         print_line(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them match anchors")
     pinned = " and ".join(verdict.pinned) or "nothing, so all keys come from the endpoint (see --signers)"
     print_line(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")

@@ -30,6 +30,8 @@ class Suspect(StrEnum):
     """An artifact is too large to hash, so it is unknown whether it is the one that nodes signed."""
     HUB = "hub"
     """The audit log in a bundle was altered."""
+    BUNDLE = "bundle"
+    """A bundle's chain data differs from the chain, or fails a check without the chain."""
 
     @property
     def advice(self) -> str:
@@ -44,6 +46,7 @@ _ADVICE = {
     Suspect.SIGNERS: "the RPC endpoint, or your signers file. Ask the council or the node, not the hub.",
     Suspect.NODE: "the nodes that signed it. Ask them.",
     Suspect.STORE_OR_NODE: "the artifact store, or the nodes that signed it. Try another store first.",
+    Suspect.BUNDLE: "whoever wrote or kept the bundle, or your signers file. Try another copy of each.",
     Suspect.HUB: "the hub, or whoever passed the bundle on. Download it again, and try another endpoint.",
 }
 
@@ -139,6 +142,8 @@ class Verdict(_Part):
     """The audit log's row counts, if a bundle was verified and nothing is wrong."""
     audit_conditions: tuple[str, ...] = ()
     """The assumptions under which that audit log is complete."""
+    is_offline: bool = False
+    """Whether the chain data came from a bundle and not from an endpoint. Such a verdict is never ``ok``."""
 
     @property
     def ok(self) -> bool:
@@ -150,4 +155,5 @@ class Verdict(_Part):
         """The assumptions that verification could not confirm, as one phrase; empty if there are none."""
         rounds = ", ".join(map(str, self.unconfirmed_rounds))
         of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
-        return " and ".join([*of_rounds, *self.audit_conditions])
+        offline = ["the bundle's events are all that the chain had"] if self.is_offline else []
+        return " and ".join([*offline, *of_rounds, *self.audit_conditions])

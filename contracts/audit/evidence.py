@@ -1,7 +1,6 @@
-"""Writer for evidence bundles: a zip file with a task's artifacts and the hub's audit log.
+"""Writer for evidence bundles: a zip file with a task's artifacts, its chain data and the hub's audit log.
 
-Entries are not compressed, so a reader never has to unpack more bytes than the file has. The bundle contains
-no chain data: verifiers query an RPC endpoint of their own (ADR 0045).
+Entries are not compressed, so a reader never has to unpack more bytes than the file has.
 """
 
 import io
@@ -19,6 +18,7 @@ from contracts.protocol.deployment import Deployment
 
 MEDIA_TYPE = "application/zip"
 README, INDEX, DEPLOYMENT, AUDIT_LOG = "README.txt", "index.json", "deployment.json", "audit.jsonl"
+CHAIN = "chain.json"
 ARTIFACT = re.compile(r"artifacts/([0-9a-f]{2})/\1[0-9a-f]{62}")
 
 _README = """\
@@ -33,6 +33,11 @@ The hub created this file, so it proves nothing by itself. The command checks it
 chain. Choose the endpoint yourself. Get deployment.json and the accounts in signers.txt from
 the council, not from the hub. Collegium's docs/how-to/validators.md explains the result.
 
+If the chain is gone, pass --offline instead of --rpc-url. That checks the signatures and
+recomputes the models, but cannot show that no event was left out.
+
+chain.json       the consortium's events with their signatures, according to the hub
+                 (absent if the hub has no RPC endpoint)
 artifacts/       the task's spec, adapters, reports and models, each named by its SHA-256
                  (the spec is {spec})
 audit.jsonl      the hub's complete audit log, for all tasks. It names users: share it with care
@@ -77,6 +82,7 @@ def stream_bundle(
     deployment: Deployment,
     audit_log: Generator[bytes],
     artifacts: Iterable[tuple[str, Generator[bytes]]],
+    snapshot: bytes | None = None,
 ) -> Generator[bytes]:
     """Yield the bytes of an evidence bundle, holding one chunk in memory at a time.
 
@@ -85,12 +91,15 @@ def stream_bundle(
         deployment: Written to ``deployment.json``.
         audit_log: Chunks of the audit log in JSON Lines format. Closed after use.
         artifacts: ``(digest, chunks)`` pairs. Each generator is closed after use.
+        snapshot: Written to ``chain.json``, if given.
     """
     small = {
         README: _README.format(task=index.task, spec=index.spec_digest[2:]).encode(),
         INDEX: index.model_dump_json(indent=2).encode(),
         DEPLOYMENT: deployment.to_json(),
     }
+    if snapshot is not None:
+        small[CHAIN] = snapshot
     large = chain([(AUDIT_LOG, audit_log)], ((artifact_name(digest), data) for digest, data in artifacts))
     buffer = _WriteBuffer()
     with zipfile.ZipFile(buffer, "w") as bundle:

@@ -51,7 +51,7 @@ def list_tasks(api: Hub) -> CommandResult:
 def evidence(
     api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip file to write.")]
 ) -> CommandResult:
-    """Download a task's artifacts and the audit log, for `collegium verify --bundle`."""
+    """Download a task's artifacts, signed events and the audit log, for `collegium verify --bundle`."""
     with translate_file_errors(out), atomic_writer(out) as file:
         api.export_evidence(number, file)
     return CommandResult(

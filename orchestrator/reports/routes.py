@@ -46,7 +46,7 @@ def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
     responses=_file(evidence.MEDIA_TYPE),
 )
 def export_evidence(task: TaskInPath, request: Request, services: ServicesDep, caller: Caller) -> Response:
-    """Download a zip file of the task's artifacts and the audit log, for `collegium verify --bundle`."""
+    """Download the task's artifacts, signed events and the audit log, for `collegium verify --bundle`."""
     chunks = services[EvidenceService].bundle(task)
     return stream_download(request, caller, chunks, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
 

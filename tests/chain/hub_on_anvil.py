@@ -37,7 +37,10 @@ class Hub:
         self.database = database = open_test_database(new_database(folder))
         store = FolderArtifactStore(folder / "stored", 1 << 16)
         signers = RpcContractSigners([world.anvil.rpc_url], deployment)
-        options, rules = AppOptions(public_url, NO_LIMITS), OutboxRules(confirmations=50)
+        options, rules = (
+            AppOptions(public_url, NO_LIMITS, rpc_urls=(world.anvil.rpc_url,)),
+            OutboxRules(confirmations=50),
+        )
         self.app = create_app(database, store, deployment, clock, WebhookConfig(), options, signers)
         self.client = TestClient(self.app)
         self.tokens = {role: TokenService(database, clock).issue(role, role) for role in ("admin", "auditor")}

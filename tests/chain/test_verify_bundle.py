@@ -7,7 +7,7 @@ import warnings
 import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +16,11 @@ from typer.testing import CliRunner
 
 from collegium.verify import evidence as verifying
 from collegium.verify.cli import app
+from collegium.verify.snapshot import read_snapshot, record_snapshot
+from collegium.web.errors import UnavailableError
 from contracts.audit import evidence
 from contracts.audit.log import AuditEntry, AuditRow, epoch_root
+from contracts.protocol.events import Attested
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.reader import RpcChainReader
@@ -43,6 +46,7 @@ class BundleCase:
     driver: ChainDriver
     folder: Path
     bundle: bytes
+    service: EvidenceService | None = None
 
     @property
     def files(self) -> Files:
@@ -55,9 +59,9 @@ class BundleCase:
         (self.folder / "bundle.zip").write_bytes(bundle)
         files = {"bundle": "bundle.zip", "deployment": "deployment.json", "signers": "signers"}
         options = [f"--{name}={self.folder / file}" for name, file in files.items()]
-        done = CliRunner().invoke(
-            app, [*options, "--task=1", f"--rpc-url={self.driver.anvil.rpc_url}", *more]
-        )
+        if "--offline" not in more:
+            options.append(f"--rpc-url={self.driver.anvil.rpc_url}")
+        done = CliRunner().invoke(app, [*options, "--task=1", *more])
         assert "Traceback" not in done.output
         return done.exit_code, done.output
 
@@ -83,8 +87,10 @@ def case(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bun
     Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
     (folder / "deployment.json").write_bytes(deployment.to_json())
     (folder / "signers").write_text(COUNCIL_LINE)
-    service = EvidenceService(database, FolderArtifactStore(driver.artifacts, 1 << 20), deployment)
-    yield BundleCase(driver, folder, b"".join(service.bundle(task)))
+    service = EvidenceService(
+        database, FolderArtifactStore(driver.artifacts, 1 << 20), deployment, (anvil.rpc_url,)
+    )
+    yield BundleCase(driver, folder, b"".join(service.bundle(task)), service)
     database.close()
 
 
@@ -194,7 +200,7 @@ def test_outdated_bundle_gives_no_verdict(case: BundleCase) -> None:
     assert (code, "outdated" in output) == (2, True), output
 
 
-def test_a_bundle_verifies_after_the_hub_has_deleted_a_refused_proposal(tmp_path: Path) -> None:
+def test_a_bundle_verifies_after_a_refused_proposal_and_then_the_chain_are_gone(tmp_path: Path) -> None:
     with running_anvil(tmp_path / "anvil.log") as anvil:
         driver = ChainDriver(anvil, tmp_path / "artifacts")
         task, deployment = driver.create_task(rounds=1), driver.deployment
@@ -211,10 +217,79 @@ def test_a_bundle_verifies_after_the_hub_has_deleted_a_refused_proposal(tmp_path
             Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
             assert RetentionService(database, store, SystemClock(), 0).sweep() == [refused.adapter_digest]
             case = BundleCase(
-                driver, tmp_path, b"".join(EvidenceService(database, store, deployment).bundle(task))
+                driver,
+                tmp_path,
+                b"".join(EvidenceService(database, store, deployment, (anvil.rpc_url,)).bundle(task)),
             )
         (tmp_path / "deployment.json").write_bytes(deployment.to_json())
         (tmp_path / "signers").write_text(COUNCIL_LINE)
         code, output = case.verify(case.bundle)
+        model = driver.view(task, number).aggregate_digest
     assert code == 0, output
     assert evidence.artifact_name(refused.adapter_digest) not in case.files
+    assert case.verify(case.bundle)[0] == 2
+    code, output = case.verify(case.bundle, "--offline")
+    assert (code, model[2:] in output, "OFFLINE" in output) == (3, True, True), output
+    result, _ = json.JSONDecoder().raw_decode(case.verify(case.bundle, "--offline", "--json")[1])
+    assert (result["ok"], result["data"]["is_offline"], result["data"]["wrong"]) == (False, True, None)
+
+
+def test_tampered_chain_data_fails_with_and_without_the_chain(case: BundleCase) -> None:
+    files, data = case.files, case.files[evidence.CHAIN]
+    facts, logs = read_snapshot(data, case.driver.deployment, 1), json.loads(data)["logs"]
+    attested = next(each.event for each in facts.events if isinstance(each.event, Attested))
+    signature, model = attested.signature[2:], attested.aggregate_digest
+    for changed, code in (
+        ({evidence.CHAIN: data.replace(signature[:64].encode(), b"1" * 64)}, 1),
+        ({evidence.CHAIN: data.replace(model[2:].encode(), b"1" * 64)}, 1),
+        (with_json(files, evidence.CHAIN, logs=[log for log in logs if signature not in log["data"]]), 1),
+        ({evidence.artifact_name(model): b"another model"}, 1),
+        (with_json(files, evidence.CHAIN, logs=[{}]), 2),
+        (with_json(files, evidence.CHAIN, results={}), 2),
+        ({evidence.CHAIN: b"[" * 100_000}, 2),
+    ):
+        for mode in ((), ("--offline",)):
+            found, output = case.verify(zipped(files | changed), *mode)
+            assert found == code, output
+
+
+def test_only_the_chain_exposes_an_unsigned_forgery(case: BundleCase) -> None:
+    data = case.files[evidence.CHAIN]
+    facts = read_snapshot(data, case.driver.deployment, 1)
+    forged = data.replace(facts.blocks[facts.block].hash[2:].encode(), b"1" * 64)
+    bundle = zipped(case.files | {evidence.CHAIN: forged})
+    assert (case.verify(bundle, "--offline")[0], case.verify(bundle)[0]) == (3, 1)
+
+
+def test_offline_check_needs_the_right_keys_and_chain_data(case: BundleCase, tmp_path: Path) -> None:
+    (tmp_path / "other").write_text(f"council 1 {FUNDER}")
+    assert case.verify(case.bundle, "--offline", f"--signers={tmp_path / 'other'}")[0] == 1
+    unpinned = [
+        f"--bundle={case.folder}/bundle.zip",
+        f"--deployment={case.folder}/deployment.json",
+        "--task=1",
+    ]
+    for mode in ((), ("--offline",)):
+        assert CliRunner().invoke(app, [*unpinned, *mode]).exit_code == 2
+    assert case.verify(case.bundle, "--offline", "--rpc-url=http://127.0.0.1:1")[0] == 2
+    without = zipped({name: data for name, data in case.files.items() if name != evidence.CHAIN})
+    assert (case.verify(without, "--offline")[0], case.verify(without)[0]) == (2, 0)
+
+
+def test_export_follows_the_chain_and_not_the_projection(case: BundleCase) -> None:
+    assert case.service is not None
+    with case.driver.anvil.rolled_back():
+        case.driver.play(1, case.driver.open_round(1), RoundScript())
+        later = replace(case, bundle=b"".join(case.service.bundle(1)))
+        assert case.verify(zipped(later.files | {evidence.CHAIN: case.files[evidence.CHAIN]}))[0] == 1
+    assert case.verify(later.bundle, "--offline")[0] == 3
+    with pytest.raises(UnavailableError):
+        replace(case.service, rpc_urls=("http://127.0.0.1:1",)).bundle(1)
+
+
+def test_snapshot_joins_logs_that_were_read_in_parts(
+    case: BundleCase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("collegium.verify.chain_source._RECENT_BLOCKS", 5)
+    data, facts = record_snapshot(case.driver.anvil.rpc_url, case.driver.deployment, 1)
+    assert read_snapshot(data, case.driver.deployment, 1) == facts

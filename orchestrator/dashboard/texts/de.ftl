@@ -1488,5 +1488,5 @@ compliance-reports = Compliance-Berichte
 processing-record = Verzeichnis der Verarbeitungstätigkeiten
 processing-record-hint = Für Ihre Datenschutzbeauftragten.
 evidence = Nachweispaket
-evidence-hint = Ohne den Hub prüfbar. Enthält das gesamte Audit-Log einschließlich der Benutzernamen.
+evidence-hint = Ohne den Hub prüfbar, die Signaturen auch ohne die Chain. Enthält das gesamte Audit-Log einschließlich der Benutzernamen.
 duplicate-task = Ähnliche Aufgabe entwerfen

@@ -1491,5 +1491,5 @@ compliance-reports = Compliance reports
 processing-record = Record of processing activities
 processing-record-hint = For your data protection officer.
 evidence = Evidence bundle
-evidence-hint = Can be verified without the hub. Contains the entire audit log, including user names.
+evidence-hint = Can be verified without the hub, and its signatures even without the chain. Contains the entire audit log, including user names.
 duplicate-task = Draft a similar task

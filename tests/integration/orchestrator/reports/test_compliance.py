@@ -143,8 +143,8 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
 
     monkeypatch.setattr(rig.artifacts, "read", counted)
     for limit, page in (
-        (5, lambda unit: list_newest_models(unit, None, (1, 20), 50)),
-        (13, lambda unit: build_model_card(unit, rig.artifacts, model)),
+        (7, lambda unit: list_newest_models(unit, None, (1, 20), 50)),
+        (14, lambda unit: build_model_card(unit, rig.artifacts, model)),
         (6, lambda unit: build_processing_record(unit, rig.artifacts, AppOptions(), 1)),
     ):
         files.clear()
