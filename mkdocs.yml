@@ -69,6 +69,7 @@ nav:
       - Operate:
           - how-to/operations.md
           - how-to/operator-api.md
+          - how-to/console.md
           - how-to/authentication.md
           - how-to/backup.md
           - how-to/maintenance.md

@@ -7,6 +7,8 @@ from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
+from collegium.web.assets import list_assets
+
 STATIC_FOLDER = Path(__file__).with_name("static")
 MODULES_FOLDER = Path(__file__).with_name("node_modules")
 VENDOR_FILES = {
@@ -31,6 +33,8 @@ def missing_vendor_files() -> tuple[str, ...]:
 @cache
 def asset_url(name: str) -> str:
     """Return the cache-busting URL of a browser library or static file."""
-    folder, path = ("vendor/", vendor_path(name)) if name in VENDOR_FILES else ("", STATIC_FOLDER / name)
+    folder, path = (
+        ("vendor/", vendor_path(name)) if name in VENDOR_FILES else ("", list_assets(STATIC_FOLDER)[name])
+    )
     version = sha256(path.read_bytes()).hexdigest()[:12] if path.is_file() else "missing"
     return f"/static/{folder}{name}?v={version}"

@@ -7,11 +7,11 @@ from pathlib import Path
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
+from collegium.web.assets import MEDIA_TYPES, list_assets
 from collegium.web.errors import NotFoundError
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.html_route import HtmlRoute
 
-_MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _IMMUTABLE = "public, max-age=31536000, immutable"
 
 router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=False)
@@ -30,7 +30,7 @@ def read_static_file(name: str, request: Request) -> Response:
     is_compressed = "gzip" in request.headers.get("accept-encoding", "")
     if is_compressed:
         headers["Content-Encoding"] = "gzip"
-    return Response(_content(path, is_compressed), headers=headers, media_type=_MEDIA_TYPES[path.suffix])
+    return Response(_content(path, is_compressed), headers=headers, media_type=MEDIA_TYPES[path.suffix])
 
 
 @cache
@@ -42,5 +42,5 @@ def _content(path: Path, is_compressed: bool) -> bytes:
 
 @cache
 def _list_files() -> dict[str, Path]:
-    own = {path.name: path for path in assets.STATIC_FOLDER.iterdir() if path.suffix in _MEDIA_TYPES}
+    own = list_assets(assets.STATIC_FOLDER)
     return own | {f"vendor/{name}": assets.vendor_path(name) for name in assets.VENDOR_FILES}

@@ -55,6 +55,7 @@ from tier_local.data.mapping import SiteMapping
 from tier_local.data.records import InvalidRecordError, parse_record
 from tier_local.evaluation.results import Evaluation
 from tier_local.files import mmap_file
+from tier_local.hospital import console
 from tier_local.hospital.datasets import Registration, Waiver
 from tier_local.hospital.operations import (
     EXPORT_FILE,
@@ -619,7 +620,7 @@ def _read_health(file: Path) -> Health:
 
 API = MachineApi(
     "Collegium hospital",
-    (read_or_review, read, emergency, operate_or_review, operate, policy_or_review, policy),
+    (read_or_review, read, emergency, operate_or_review, operate, policy_or_review, policy, console.router),
     _configure,
     Hospital.load,
     _read_health,

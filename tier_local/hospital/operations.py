@@ -26,7 +26,6 @@ from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
-from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from tier_local.data.mapping import NO_MAPPING, SiteMapping
@@ -143,11 +142,10 @@ class DatasetSummary(BaseModel):
 class TaskReview(TaskSummary):
     """A task's use of the hospital's records in plain language, and its risks.
 
-    Each line of `description` is `Label: text`. `purpose` is the author's claim, in full. `obstacle` says
-    why the data set of a planned approval cannot serve the task.
+    Each line of `description` is `Label: text`. `obstacle` says why the data set of a planned approval
+    cannot serve the task.
     """
 
-    purpose: str | None
     planned_rounds: int
     has_base_model: bool
     obstacle: str | None = None
@@ -393,7 +391,6 @@ class Hospital:
                 warnings.append(Risk("waived_dataset", message))
         return TaskReview(
             **dict(summary),
-            purpose=spec.purpose and sanitize_line(" ".join(spec.purpose.split())),
             planned_rounds=approval.count_planned_rounds(spec),
             has_base_model=spec.base_model.source.kind != "none",
             description=description,

@@ -89,6 +89,13 @@ def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClien
     assert not client.get("/v1/datasets").json()["items"][0]["privacy_waived"]
 
 
+def test_the_console_needs_no_token_and_runs_only_its_own_scripts(client: TestClient) -> None:
+    anonymous = TestClient(client.app)
+    assert "script-src 'self';" in anonymous.get("/").headers["Content-Security-Policy"]
+    names = ("console.js", "dashboard.css", "console.html", "..%2fapi.py")
+    assert [anonymous.get(f"/console/{name}").status_code for name in names] == [200, 200, 404, 404]
+
+
 def test_pause_shows_in_readiness_and_metrics(client: TestClient) -> None:
     client.put("/v1/pause")
     readiness = client.get("/readyz")

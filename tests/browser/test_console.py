@@ -1,0 +1,146 @@
+"""A hospital's console in Chromium, on a real site's files. Screenshots go into the test's folder."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from collegium.machine.api.app import create_app
+from collegium.machine.api.store import ApiStore, Scope, TokenRequest
+from contracts.task import TaskSpec
+from deploy.consortium.deployed.ports import reserve_port
+from tests.browser.chromium import NARROW, WIDE, Tabs, served, violations
+from tests.support.kind_data import make_table
+from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.replies import decode_success
+from tests.support.task_specs import changed
+from tier_local.hospital.api import API
+from tier_local.site.policy.approval import store_offered_task
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+PURPOSE, MARKUP = "Predict sepsis on admission.", "<img src=x onerror=alert(1)>"
+
+
+@dataclass
+class Console:
+    site: Site
+    page: Page
+    folder: Path
+
+    def sign_in(self, scope: Scope) -> None:
+        token = ApiStore(self.site.hospital.file).create_token(TokenRequest(name="staff", scope=scope))
+        self.page.get_by_label("API token").fill(token.secret)
+        self.press("Sign in")
+        expect(self.page.locator("h1")).to_have_text("Inbox")
+
+    def offer(self, spec: TaskSpec) -> str:
+        store_offered_task(self.site.home / "state", spec)
+        return spec.digest
+
+    def press(self, name: str) -> None:
+        self.page.get_by_role("button", name=name, exact=True).click()
+
+    def visit(self, name: str) -> None:
+        self.page.get_by_role("link", name=name, exact=True).click()
+        expect(self.page.locator("h1")).to_contain_text(name)
+
+    def check(self, name: str, *texts: str) -> None:
+        """Assert that the page has these texts and no patient, and is accessible in both layouts."""
+        for text in texts:
+            expect(self.page.locator("main")).to_contain_text(text)
+        assert not any(each in self.page.content() for each in ("P1-", "undefined", "NaN", "[object"))
+        for viewport, scheme in ((NARROW, "dark"), (WIDE, "light")):
+            self.page.set_viewport_size(viewport)
+            self.page.emulate_media(color_scheme=scheme)
+            expect(self.page.locator("html")).to_have_attribute("data-bs-theme", scheme)
+            self.page.screenshot(path=self.folder / f"{name}-{scheme}.png", full_page=True, caret="initial")
+            assert violations(self.page) == []
+            assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+@pytest.fixture(scope="module")
+def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    folder = tmp_path_factory.mktemp("task")
+    return DraftedTask(folder, "tabular-classification", make_table(400, 1), ["--epsilon=8"])
+
+
+@pytest.fixture
+def console(tabs: Tabs, task: DraftedTask, tmp_path: Path) -> Iterator[Console]:
+    (site := Site(tmp_path / "site")).join(task, "stays")
+    with served(create_app(API, site.hospital.file), port := reserve_port()):
+        (page := tabs.open(f"http://localhost:{port}")).goto("/")
+        yield Console(site, page, tmp_path)
+
+
+def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) -> None:
+    page, hospital = console.page, console.site.hospital
+    digest = console.offer(changed(task.spec, name="sepsis", purpose=PURPOSE))
+    console.offer(changed(task.spec, name="no-noise", privacy=None, purpose=MARKUP))
+    page.get_by_label("API token").fill("wrong")
+    console.press("Sign in")
+    console.check("sign-in", "unknown")
+    console.sign_in(Scope.REVIEW)
+    console.check("inbox", "sepsis")
+    console.visit("sepsis")
+    console.check("review", PURPOSE, "aurora", "lactate", "ε = 8", "Recipients")
+
+    page.get_by_label("Data set").fill("stays")
+    page.get_by_label("Rounds").fill("3")
+    for use in page.locator("[name=use]").all():
+        use.uncheck()
+    console.press("Review the approval")
+    expect(page.get_by_role("alert")).to_be_visible()
+    page.get_by_label("Statistics").check()
+    console.press("Review the approval")
+    console.check("confirm", "Expires", "400 records")
+    assert not hospital.read_policy().approves(digest)
+    console.press("Approve")
+    expect(page.locator("h1 .tag")).to_have_text("Approved")
+    grant = hospital.read_policy().grants[digest]
+    assert (grant.dataset, grant.uses, grant.rounds, grant.outside_weights) == (
+        "stays",
+        ("statistics",),
+        3,
+        (),
+    )
+    console.press("Refuse")
+    console.press("Refuse the task")
+    expect(page.locator("h1 .tag")).to_have_text("Refused")
+    assert not hospital.read_policy().approves(digest)
+
+    console.visit("Inbox")
+    console.visit("no-noise")
+    page.get_by_label("Data set").fill("stays")
+    console.press("Review the approval")
+    console.check("obstacle", "cannot be approved", "Warnings", MARKUP)
+    expect(page.locator("main img")).to_have_count(0)
+    expect(page.get_by_role("button", name="Approve")).to_have_count(0)
+    for name in ("Data sets", "Budget and egress", "Status and pause"):
+        console.visit(name)
+        expect(page.locator("main button")).to_have_count(0)
+    console.press("Sign out")
+    page.reload()
+    expect(page.get_by_label("API token")).to_be_visible()
+
+
+def test_an_operator_sees_what_happened_and_pauses(console: Console, task: DraftedTask) -> None:
+    hospital = console.site.hospital
+    decode_success(console.site.request(task, "train"))
+    result = hospital.personalize(task.spec, task.initial, task.spec.initial_adapter_digest, 1, print)
+    console.sign_in(Scope.OPERATE)
+    console.visit("Data sets")
+    console.check("datasets", "400", "lactate")
+    console.visit("Budget and egress")
+    console.check("privacy", f"{hospital.read_privacy_budget().tasks[0].epsilon:.2f} of 8", "adapter")
+    expect(console.page.locator("tbody th").last).to_have_text("1")
+    console.visit("Results")
+    console.check("results", f"{result.models['personalized']['loss_nats']:.3f}")
+    console.visit("Status and pause")
+    console.press("Pause the site")
+    console.check("paused", "Resume the site")
+    assert "paused" in hospital.read_status().problems
+    console.press("Resume the site")
+    expect(console.page.get_by_role("button", name="Pause the site")).to_be_visible()
+    assert "paused" not in hospital.read_status().problems

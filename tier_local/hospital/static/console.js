@@ -1,0 +1,70 @@
+// Sign-in, navigation and the frame around the pages. The API enforces scopes; pages only hide what it refuses.
+import { call, forgetToken, hasToken, saveToken } from "./api.js";
+import { datasets, inbox, privacy, results, site } from "./pages.js";
+import { review } from "./review.js";
+import { body, el, errorNote, field, fill } from "./ui.js";
+
+const PAGES = new Map([
+  ["", { load: inbox, label: "Inbox" }],
+  ["tasks", { load: review }],
+  ["datasets", { load: datasets, label: "Data sets" }],
+  ["privacy", { load: privacy, label: "Budget and egress" }],
+  ["results", { load: results, label: "Results", hiddenFrom: "review" }],
+  ["site", { load: site, label: "Status and pause" }],
+]);
+const brand = () => el("a.brand", { href: "#/" }, el("img", { src: "/console/mark.svg", width: 28, height: 28, alt: "" }), "Collegium");
+let latest = 0;
+
+function signIn(error) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    saveToken(new FormData(event.target).get("token").trim());
+    refresh();
+  };
+  return {
+    title: "Hospital console",
+    content: el("form.card", { onsubmit }, body(
+      error && errorNote(error.status === 401 ? "This token is unknown, expired or revoked." : error.message),
+      field("token", "API token", "Ask the operator of this hospital's site for one.", { type: "password" }),
+      el("button.btn.btn-primary", "Sign in"))),
+  };
+}
+
+function buildSidebar(token, current) {
+  const links = [...PAGES].filter(([, page]) => page.label && page.hiddenFrom !== token.scope);
+  const signOut = () => {
+    forgetToken();
+    refresh();
+  };
+  return el("header.side", el("div.side-inner",
+    brand(),
+    el("nav.main-nav", { "aria-label": "Pages" }, links.map(([name, { label }]) =>
+      el("a", { href: `#/${name}`, "aria-current": name === current && "page", onclick: ({ target }) => void (target.hash === location.hash && refresh()) }, label))),
+    el("div.user-menu",
+      el("div", el("strong", token.name), " ", el("small", token.scope)),
+      el("div.actions", el("button.btn.btn-sm", { "data-theme-toggle": true }, "Theme"), el("button.btn.btn-sm", { onclick: signOut }, "Sign out")))));
+}
+
+async function refresh() {
+  const number = ++latest;
+  const [, name = "", argument] = location.hash.split("/");
+  let token, page;
+  try {
+    token = hasToken() && (await call("token"));
+    if (!token) page = signIn();
+    else page = PAGES.has(name) ? await PAGES.get(name).load({ argument, token, refresh }) : { title: "Page not found" };
+  } catch (error) {
+    page = token ? { title: "This page cannot be shown", content: errorNote(error.message) } : signIn(error);
+  }
+  // A slow page must not replace one that was opened after it.
+  if (number !== latest) return;
+  const head = el("div.head", el("div", el("h1", page.title, " ", page.tag), page.lead && el("p.lead", page.lead)));
+  const main = el(token ? "main" : "main.standalone", { tabindex: -1 }, !token && brand(), head, page.content);
+  fill(document.body, token ? el("div.frame", buildSidebar(token, name), main) : main);
+  document.title = `${page.title} · Collegium`;
+  main.focus();
+  scrollTo(0, 0);
+}
+
+addEventListener("hashchange", refresh);
+refresh();

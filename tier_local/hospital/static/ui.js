@@ -1,0 +1,59 @@
+// Elements with the dashboard's classes. Strings only ever become text nodes: a task's text is untrusted.
+
+const toNodes = (children) => children.flat(Infinity).filter((child) => child || child === 0);
+
+// Example: el("a.btn", { href: "#/" }, "Inbox"). The attributes are optional; null and false are left out.
+export function el(selector, ...children) {
+  const [name, ...classes] = selector.split(".");
+  const node = document.createElement(name);
+  node.classList.add(...classes);
+  for (const [key, value] of Object.entries(children[0]?.constructor === Object ? children.shift() : {})) {
+    if (typeof value === "function") node[key] = value;
+    else if (value !== false && value != null) node.setAttribute(key, value === true ? "" : value);
+  }
+  node.append(...toNodes(children));
+  return node;
+}
+
+export const fill = (node, ...children) => node.replaceChildren(...toNodes(children));
+export const formatTime = (unixS) => `${new Date(unixS * 1000).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+export const formatCount = (count) => count.toLocaleString("en");
+export const tag = (text, tone) => el(`span.tag.${tone}`, text);
+export const note = (tone, ...content) => el(`div.note.${tone}`, content);
+export const errorNote = (message) => el("div.note.bad", { role: "alert" }, message);
+export const body = (...content) => el("div.card-body", content);
+export const empty = (text) => el("div.card-body.muted", text);
+export const card = (title, ...content) => el("section.card", el("div.card-header", el("h2", title)), content);
+export const facts = (rows) => el("dl.facts", rows.map(([name, value]) => [el("dt", name), el("dd", value)]));
+
+export function statusTag(status) {
+  const tones = { pending: "live", approved: "good", expired: "warn", refused: "neutral" };
+  return tag(status[0].toUpperCase() + status.slice(1), tones[status] ?? "neutral");
+}
+
+export function table(label, columns, rows) {
+  const head = el("thead", el("tr", columns.map((name) => el("th", { scope: "col" }, name))));
+  const lines = rows.map(([first, ...cells]) =>
+    el("tr", el("th", { scope: "row" }, first), cells.map((cell, index) => el("td", { "data-label": columns[index + 1] }, cell))));
+  return el("div.table-responsive", { tabindex: 0, role: "group", "aria-label": label }, el("table.table.stacks", head, el("tbody", lines)));
+}
+
+export const field = (name, label, hint, attributes) =>
+  el("div.field",
+    el("label.form-label", { for: name }, label),
+    el("input.form-control", { id: name, name, required: true, autocomplete: "off", "aria-describedby": `${name}-hint`, ...attributes }),
+    el("small", { id: `${name}-hint` }, hint));
+
+export const choice = (name, value, checked, text, hint) =>
+  el("label.choice", el("input", { type: "checkbox", name, value, checked }), el("span", text, el("small", hint)));
+
+// A button that is disabled while its request runs, and shows a failure in the element `errors`.
+export function action(selector, text, errors, run) {
+  const onclick = async ({ currentTarget: button }) => {
+    button.disabled = true;
+    fill(errors);
+    await run().catch((error) => fill(errors, errorNote(error.message)));
+    button.disabled = false;
+  };
+  return el(selector, { type: "button", onclick }, text);
+}
