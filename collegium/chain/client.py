@@ -71,7 +71,7 @@ class Rpc:
     """JSON-RPC client. Creating it does no network I/O; every method may raise ``ChainError``.
 
     Args:
-        endpoints: One URL, or a pool to fail over between.
+        endpoints: One URL or endpoint, or a pool to fail over between.
         chain_id: The chain ID that each endpoint must report, or None to accept any.
         timeout_s: The deadline of one HTTP request, and the time to wait for a rate limit to reset.
         retry_timeout_s: How long to keep retrying when all endpoints fail. With 0, each is tried once.
@@ -79,13 +79,13 @@ class Rpc:
 
     def __init__(
         self,
-        endpoints: str | EndpointPool,
+        endpoints: str | Endpoint | EndpointPool,
         chain_id: int | None = None,
         *,
         timeout_s: float = TIMEOUT_S,
         retry_timeout_s: float = 0.0,
     ) -> None:
-        self.endpoints = EndpointPool([endpoints]) if isinstance(endpoints, str) else endpoints
+        self.endpoints = endpoints if isinstance(endpoints, EndpointPool) else EndpointPool([endpoints])
         self.supports_logs_by_hash = Capability(True)
         self._chain_id = chain_id
         self._timeout_s = timeout_s

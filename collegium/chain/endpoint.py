@@ -90,9 +90,12 @@ class Endpoint:
     Args:
         url: Its URL, which may contain an API key. Errors show only the host.
         max_bytes: The size limit of one response.
+        transport: Replaces the default one, for example to trust a private CA.
     """
 
-    def __init__(self, url: str, max_bytes: int = MAX_RESPONSE_BYTES) -> None:
+    def __init__(
+        self, url: str, max_bytes: int = MAX_RESPONSE_BYTES, transport: Transport | None = None
+    ) -> None:
         self._address = EndpointUrl(url)
         self.host = self._address.host
         self.max_batch_size = Capability(MAX_BATCH_REQUESTS)
@@ -102,7 +105,7 @@ class Endpoint:
         self._date = ""
         self._rate_limit_count = 0
         self._blocked_until_s = self._quota_resets_s = -math.inf
-        self._transport = Transport()
+        self._transport = transport or Transport()
         # The watcher creates an endpoint for every check, so close the connections when it is collected.
         weakref.finalize(self, self._transport.close)
 

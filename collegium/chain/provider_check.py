@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from collegium.chain.client import Rpc
-from collegium.chain.endpoint import MAX_BATCH_REQUESTS
+from collegium.chain.endpoint import MAX_BATCH_REQUESTS, Endpoint
 from collegium.chain.errors import ChainError, ContractRevertError, RpcUnavailableError
 from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
 from collegium.chain.fees import fetch_gas_prices
@@ -24,18 +24,20 @@ _NO_TASK = (1 << 64) - 1
 _Outcome = tuple[CheckState, str]
 
 
-def check_provider(rpc_url: str, deployment: Deployment | None, *, for_hub: bool = False) -> list[Check]:
+def check_provider(
+    endpoint: str | Endpoint, deployment: Deployment | None, *, for_hub: bool = False
+) -> list[Check]:
     """Test an RPC endpoint and the local clock.
 
     Failures are returned, not raised, and their messages never show the API key. The state ``note`` means
     that the endpoint works with limitations.
 
     Args:
-        rpc_url: The endpoint's URL.
+        endpoint: The endpoint, or its URL.
         deployment: The deployed contracts, or None to skip the tests that need them.
         for_hub: Also test what only the hub needs: EVM version, batches, fees and the pending block.
     """
-    rpc = Rpc(rpc_url, deployment.chain_id if deployment else None)
+    rpc = Rpc(endpoint, deployment.chain_id if deployment else None)
     findings: list[Check] = []
     for name, check in _checks(rpc, deployment, for_hub):
         try:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from collegium.chain.client import EndpointPool, Rpc
+from collegium.chain.endpoint import Endpoint
 from collegium.chain.errors import ChainError, ContractRevertError, RpcRejectedError
 from collegium.chain.evm_probe import BlockSemantics, probe_block_semantics
 from collegium.chain.logs import Log, iter_log_ranges, parse_log, parse_position
@@ -57,9 +58,9 @@ _MAX_LOG_DATA_BYTES = 64 << 10
 _MAX_TOPICS = 4
 
 
-def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
-    """Return an RPC client with the verifier's size limit and timeout."""
-    return Rpc(EndpointPool([rpc_url], _MAX_RESPONSE_BYTES), deployment.chain_id, timeout_s=60.0)
+def open_rpc(endpoint: str | Endpoint, deployment: Deployment) -> Rpc:
+    """Return an RPC client with the verifier's timeout and, for a URL, its size limit."""
+    return Rpc(EndpointPool([endpoint], _MAX_RESPONSE_BYTES), deployment.chain_id, timeout_s=60.0)
 
 
 class EventHistory(NamedTuple):

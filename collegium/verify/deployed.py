@@ -14,7 +14,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from collegium.verify.chain_source import ChainSource
+from collegium.chain.endpoint import Endpoint
+from collegium.verify.chain_source import ChainSource, open_rpc
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.facts import ViewCall
 from collegium.verify.verdict import Suspect
@@ -90,14 +91,14 @@ def check_contracts(chain: ChainSource, deployment: Deployment, compare: Compari
         compare.assert_equal(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
 
 
-def describe_wrong_contracts(rpc_url: str, deployment: Deployment) -> str | None:
+def describe_wrong_contracts(endpoint: str | Endpoint, deployment: Deployment) -> str | None:
     """Return how the contracts on chain differ from those that the deployment names, or None if they do not.
 
     Raises:
         ChainError: The endpoint failed or returned unusable data.
     """
     try:
-        check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
+        check_contracts(ChainSource(open_rpc(endpoint, deployment), deployment), deployment, Comparison())
     except MismatchError as error:
         return (
             f"the deployment file names contract version {deployment.contract_version}, but its addresses "

@@ -4,13 +4,15 @@ import json
 import os
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from collegium.chain.endpoint import Endpoint
 from collegium.cli.output import bad_input
 from collegium.http.ca_bundle import CA_VARIABLE
+from collegium.http.client import Transport
 from collegium.http.proxies import apply_proxy_settings
 from collegium.machine.api.store import ApiStore
 from collegium.machine.commands import run_as_owner, validate_input
@@ -28,7 +30,7 @@ from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
-from tier_global.node.factory import read_deployment
+from tier_global.node.factory import connect_chain, is_hub_endpoint, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_local.errors import InvalidInputError
 from tier_local.network import Network
@@ -109,7 +111,7 @@ def set_up_node(
         raise bad_input(
             f"the invite is for another network or consortium than {folder}: choose another --folder"
         )
-    council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
+    council = describe_council(connect_chain(config), deployment)
     if invite is not None:
         _enrol(config, invite, owner)
     if config.api is not None:
@@ -230,9 +232,6 @@ def _require_ca_folder(config: NodeConfig) -> Path:
 
 def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: SigningKey | None) -> None:
     """Create the node's files. ``node.toml`` comes last, so that a failed run can use other options."""
-    # Only an operator who names the hub as the endpoint trusts the hub's CA for the chain.
-    if invite.hub_ca is not None and options.rpc_url == f"{invite.hub_url.rstrip('/')}/v1/rpc":
-        options = replace(options, own_ca="\n".join(filter(None, (options.own_ca, invite.hub_ca))))
     settings, network = _build_settings(invite, options)
     atomic_write(folder / "deployment.json", invite.deployment.to_json())
     for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", options.own_ca)):
@@ -243,7 +242,16 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
         os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
     apply_proxy_settings(settings.get("proxy_url"), settings.get("no_proxy", ()))
     # Verify that the endpoint serves the consortium's chain before saving it.
-    describe_council(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
+    transport = None
+    if invite.hub_ca is not None and is_hub_endpoint(options.rpc_url, invite.hub_url):
+        try:
+            transport = Transport(
+                ssl.create_default_context(cafile=folder / settings["hub_ca_file"]), "the invite"
+            )
+        except ssl.SSLError as error:
+            raise bad_input("the invite's CA certificate is invalid: ask for a new invite") from error
+    endpoint = Endpoint(options.rpc_url, transport=transport)
+    describe_council(JsonRpcChainView(endpoint, invite.deployment), invite.deployment)
     key_file = folder / KEY_FILE
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
     if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import httpx
 import psutil
@@ -20,19 +20,23 @@ from eth_account import Account
 from collegium.chain.client import Rpc
 from collegium.chain.errors import RpcRejectedError
 from collegium.cli.output import CommandError
+from collegium.http.ca_bundle import CA_VARIABLE
 from collegium.machine.units import COLLEGIUM_PROGRAM
 from collegium.verify.checks import verify_task
+from collegium.verify.deployed import describe_wrong_contracts
 from contracts.protocol.deployment import BUILTIN_CHAIN_ID
+from contracts.protocol.invite import Invite
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import derive_address
 from deploy.consortium.deployed.ports import reserve_port
-from deploy.hub.builtin_chain.gateway import MAX_REQUEST_BYTES
+from deploy.hub.builtin_chain.gateway import MAX_REQUEST_BYTES, serve_chain
 from deploy.hub.builtin_chain.journal import open_chain
 from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.chain import check_chain
 from deploy.hub.components import Component, listen_addresses
 from deploy.hub.folders import journal_file
 from deploy.hub.proxy import ProxySettings
+from deploy.node.setup import NodeOptions, set_up_node
 from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.composition import open_database
 from orchestrator.worker.loop import build_worker
@@ -42,7 +46,9 @@ from tests.chain.world import COUNCIL_KEYS, MEMBERS, World, wait_until
 from tests.support.backup_keys import RECIPIENT, write_identity
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.programs import require_program
-from tier_global.errors import ChainRewrittenError
+from tier_global.errors import ChainRewrittenError, ChainUnavailableError
+from tier_global.node.config import NodeConfig
+from tier_global.node.factory import connect_chain, resolve_rpc_endpoint
 from tier_global.rounds.chain_view import ChainCheckpoint, JsonRpcChainView
 
 
@@ -179,7 +185,7 @@ def test_hostile_requests_change_nothing(hub: HubFolder) -> None:
 
 
 @pytest.mark.system
-def test_proxy_serves_the_chain(hub: HubFolder) -> None:
+def test_proxy_serves_the_chain(hub: HubFolder, tmp_path: Path) -> None:
     require_program("nginx")
     settings = hub.settings
     (proxy := ProxySettings.from_settings(settings)).write()
@@ -192,6 +198,50 @@ def test_proxy_serves_the_chain(hub: HubFolder) -> None:
         assert client.post(url, json={"method": "eth_chainId"}).json()["result"] == hex(BUILTIN_CHAIN_ID)
         assert client.get(url).status_code == 403
         assert client.post(url, content=bytes(MAX_REQUEST_BYTES + 1)).status_code == 413
+        for call in ({"data": "0x00"}, {"to": None}, {"to": f"0x{4:040x}"}, {"to": f"{4:040x}"}):
+            request = {"method": "eth_call", "params": [call]}
+            assert "error" in client.post(url, json=request, headers={"X-Forwarded-For": ""}).json()
+            assert "result" in client.post(hub.anvil.rpc_url, json=request).json()
+
+        # A node trusts the hub's CA for this endpoint, and for no other.
+        os.environ.pop(CA_VARIABLE, None)
+        invite = Invite(
+            network="north",
+            secret="s" * 43,
+            hub_url=str(settings.public_url),
+            hub_ca=Path(str(settings.ca_file)).read_text(),
+            deployment=settings.deployment(),
+        )
+        (home := tmp_path / "node").mkdir()
+        site = {"name": "one", "data_folder": "a", "policy_file": "b", "state_folder": "c"}
+        network = {"sites": [site], "model_cache": "models"}
+        with (
+            patch("deploy.node.setup._enrol", side_effect=NotImplementedError),
+            pytest.raises(NotImplementedError),
+        ):
+            set_up_node(home, invite, NodeOptions(rpc_url=url, network=network, server=None), None)
+        config = NodeConfig.load(home / "node.toml")
+        assert config.ca_file is None
+        assert describe_wrong_contracts(resolve_rpc_endpoint(config), invite.deployment) is None
+        with pytest.raises(ChainUnavailableError):
+            connect_chain(config.model_copy(update={"hub_url": "https://elsewhere"})).node(MEMBERS[0])
+
+
+def test_busy_client_delays_only_its_own_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("deploy.hub.builtin_chain.gateway._MAX_QUEUE_S", 0)
+    port = reserve_port()
+
+    def post(method: str, address: str | None) -> Any:
+        headers = {"X-Forwarded-For": address} if address else {}
+        return client.post(f"http://127.0.0.1:{port}", json={"method": method}, headers=headers).json()
+
+    def read(method: str) -> dict[str, object]:
+        meanwhile = ("192.0.2.1", "192.0.2.2", None) if method == "eth_getLogs" else ()
+        return {"result": ["result" in post("eth_chainId", each) for each in meanwhile]}
+
+    with serve_chain(Mock(read=read), port), httpx.Client(trust_env=False) as client:
+        assert post("eth_getLogs", "192.0.2.1")["result"] == [False, True, True]
+        assert "result" in post("eth_chainId", "192.0.2.1")
 
 
 def test_block_that_cannot_be_saved_is_never_shown(hub: HubFolder) -> None:

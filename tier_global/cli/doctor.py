@@ -42,6 +42,7 @@ from tier_global.node.factory import (
     connect_chain,
     load_signing_key,
     read_deployment,
+    resolve_rpc_endpoint,
 )
 from tier_global.rounds.chain_view import JsonRpcChainView, translate_chain_errors
 from tier_global.supernode.supervisor import is_running, needs_restart, require_free_port
@@ -78,6 +79,7 @@ def run_node_checks(
     checks = [check_sandbox(), check_disk_space(config.file.parent, adapter_bytes), _check_bundle(config)]
     try:
         key, deployment = load_signing_key(config), read_deployment(config)
+        endpoint = resolve_rpc_endpoint(config)
     except SetupError as error:
         return [*checks, failed("files", str(error))]
     running = _check_running(config, deployment)
@@ -85,12 +87,12 @@ def run_node_checks(
         running or not_ready("node", "not running: start it with `collegium node start` or its systemd unit")
     )
     is_admitted = False
-    provider = check_provider(config.rpc_url, deployment)
+    provider = check_provider(endpoint, deployment)
     checks += [each.model_copy(update={"name": f"chain's {each.name}"}) for each in provider]
     try:
         chain = connect_chain(config)
         with translate_chain_errors():
-            problem = describe_wrong_contracts(config.rpc_url, deployment)
+            problem = describe_wrong_contracts(endpoint, deployment)
         version = f"the contracts' code is that of version {deployment.contract_version}"
         checks.append(failed("contract code", problem) if problem else ok("contract code", version))
         checks.append(ok("council", describe_council(chain, deployment)))

@@ -19,7 +19,7 @@ from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.factory import build_signer, open_node_database, read_deployment
+from tier_global.node.factory import build_signer, connect_chain, open_node_database, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 CONFIRMATION_TIMEOUT_S = 120.0
@@ -97,7 +97,7 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
         SetupError: A file that the settings name is missing or invalid.
     """
     deployment = read_deployment(config)
-    chain = JsonRpcChainView(config.rpc_url, deployment)
+    chain = connect_chain(config)
     round_number = chain.task(task).rounds_requested
     with open_node_database(config) as database:
         message = _find_recorded_message(database, task, round_number, chain.round(task, round_number))

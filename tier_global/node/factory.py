@@ -7,8 +7,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-import httpx
-
+from collegium.chain.endpoint import Endpoint
 from collegium.http.client import Transport
 from collegium.system.clock import Clock
 from collegium.system.text_file import read_text
@@ -47,7 +46,7 @@ def open_node(config: NodeConfig) -> Iterator[Node]:
         yield Node(
             build_signer(config, deployment, RETRY_TIMEOUT_S),
             JsonRpcChainView(
-                config.rpc_url,
+                resolve_rpc_endpoint(config),
                 deployment,
                 RETRY_TIMEOUT_S,
                 ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE),
@@ -96,7 +95,7 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
         yield ValidatingSigner(
             KeySigner(config.address, key, deployment.rounds_domain),
             deployment.rounds_domain,
-            JsonRpcChainView(config.rpc_url, deployment, RETRY_TIMEOUT_S, checkpoint),
+            JsonRpcChainView(resolve_rpc_endpoint(config), deployment, RETRY_TIMEOUT_S, checkpoint),
             Clock(),
             database,
         )
@@ -131,7 +130,19 @@ def load_inner_backend(config: NodeConfig) -> InnerBackend:
 def connect_chain(config: NodeConfig) -> JsonRpcChainView:
     """Return a view of the contracts through the node's own endpoint. Raises as `read_deployment` does."""
     checkpoint = ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE, is_read_only=True)
-    return JsonRpcChainView(config.rpc_url, read_deployment(config), checkpoint=checkpoint)
+    return JsonRpcChainView(resolve_rpc_endpoint(config), read_deployment(config), checkpoint=checkpoint)
+
+
+def is_hub_endpoint(rpc_url: str, hub_url: str) -> bool:
+    """Return whether an RPC URL names the hub's built-in chain."""
+    return rpc_url == f"{hub_url.rstrip('/')}/v1/rpc"
+
+
+def resolve_rpc_endpoint(config: NodeConfig) -> str | Endpoint:
+    """Return ``rpc_url``, or if that names the hub's built-in chain, an endpoint that trusts the hub's CA."""
+    if not is_hub_endpoint(config.rpc_url, config.hub_url):
+        return config.rpc_url
+    return Endpoint(config.rpc_url, transport=build_hub_transport(config))
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:
@@ -144,10 +155,10 @@ def build_store(config: NodeConfig, grant: str) -> HttpStore:
     return HttpStore(config.hub_url, grant, build_hub_transport(config), cache_url=config.cache_url)
 
 
-def build_hub_transport(config: NodeConfig) -> httpx.BaseTransport | None:
+def build_hub_transport(config: NodeConfig) -> Transport | None:
     """Return an HTTP transport that trusts the hub's private CA, or None if there is no such CA.
 
-    Use it only for the hub. Elsewhere, that CA would let the hub impersonate the RPC endpoint.
+    Use it only for the hub. Elsewhere, that CA would let the hub impersonate an independent RPC endpoint.
 
     Raises:
         SetupError: ``hub_ca_file`` is unreadable or contains no certificates.

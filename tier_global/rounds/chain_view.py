@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from collegium.chain.client import Rpc
-from collegium.chain.errors import ChainError, ContractRevertError
+from collegium.chain.endpoint import Endpoint
+from collegium.chain.errors import ChainError, ContractRevertError, RpcUnavailableError
 from collegium.chain.logs import iter_log_ranges, parse_position
 from collegium.chain.values import parse_bytes, parse_object, parse_quantity
 from collegium.system.files import atomic_write
@@ -63,7 +64,7 @@ class JsonRpcChainView:
     """The chain state that a node reads. Every method may raise ChainUnavailableError.
 
     Args:
-        rpc_url: The endpoint's URL.
+        endpoint: The RPC endpoint, or its URL.
         deployment: The chain ID and contract addresses.
         retry_timeout_s: How long to retry while the endpoint does not respond.
         checkpoint: Checked after every read, if the chain is the hub's built-in one.
@@ -71,7 +72,7 @@ class JsonRpcChainView:
 
     def __init__(
         self,
-        rpc_url: str,
+        endpoint: str | Endpoint,
         deployment: Deployment,
         retry_timeout_s: float = 0.0,
         checkpoint: ChainCheckpoint | None = None,
@@ -79,7 +80,7 @@ class JsonRpcChainView:
         # Imported late: web3 is slow to import, and several of a node's processes never read the chain.
         from collegium.chain.bindings import ContractReader
 
-        self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
+        self.rpc = Rpc(endpoint, deployment.chain_id, retry_timeout_s=retry_timeout_s)
         self.deployment = deployment
         self._views = ContractReader(self.rpc, deployment.addresses)
         self._checkpoint = checkpoint if deployment.has_builtin_chain else None
@@ -146,13 +147,18 @@ class JsonRpcChainView:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
+        checkpoint = self._checkpoint
         with translate_chain_errors():
             try:
                 yield
+            except RpcUnavailableError:
+                # The check would only wait for the endpoint a second time.
+                checkpoint = None
+                raise
             finally:
                 # Also after a failure, which a rewritten history may have caused.
-                if self._checkpoint is not None:
-                    self._checkpoint.check(self.rpc)
+                if checkpoint is not None:
+                    checkpoint.check(self.rpc)
 
 
 @contextmanager

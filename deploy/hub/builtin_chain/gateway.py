@@ -11,6 +11,7 @@ from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Annotated, Any, Literal
+from weakref import WeakValueDictionary
 
 from pydantic import BaseModel, Field, StrictBool, TypeAdapter, ValidationError
 
@@ -21,6 +22,7 @@ from deploy.hub.builtin_chain.journal import JournaledChain, build_error
 MAX_REQUEST_BYTES = 1 << 20
 _MAX_RESPONSE_BYTES = 16 << 20
 _MAX_BATCH_S = 5.0
+_MAX_QUEUE_S = 2.0
 _TIMED_OUT = build_error("the call or batch takes too long: send a smaller one", -32005)
 _MIN_GAS = 21_000
 _CALLS = ("eth_call", "eth_estimateGas")
@@ -31,6 +33,8 @@ _READS = (
 )
 # Legacy, EIP-2930 and EIP-1559. Anvil knows more types, such as unsigned deposits that mint currency.
 _TRANSACTION = re.compile(r"0x(01|02|f)[0-9a-f]+", re.IGNORECASE)
+# Not a creation or a precompile, with which a client chooses the code, and one call takes seconds.
+_ACCOUNT = re.compile(r"0x(?!0{32})[0-9a-fA-F]{40}")
 
 _Word = Annotated[str, Field(pattern=r"^[0-9A-Za-z]+$")]
 _Words = Annotated[list[_Word], Field(max_length=100)] | _Word | None
@@ -52,7 +56,7 @@ _BODY: TypeAdapter[_Request | list[_Request]] = TypeAdapter(
 )
 
 
-def _respond(chain: JournaledChain, body: bytes) -> str:
+def _respond(chain: JournaledChain, body: bytes, *, is_remote: bool) -> str:
     try:
         parsed = _BODY.validate_json(body)
     except ValidationError:
@@ -62,18 +66,20 @@ def _respond(chain: JournaledChain, body: bytes) -> str:
     for request in parsed if isinstance(parsed, list) else [parsed]:
         if time.monotonic() > deadline_s:
             return json.dumps(_TIMED_OUT)
-        responses.append(json.dumps(_forward(chain, request, deadline_s) | {"id": request.id}))
+        responses.append(json.dumps(_forward(chain, request, deadline_s, is_remote) | {"id": request.id}))
         if sum(map(len, responses)) > _MAX_RESPONSE_BYTES:
             return json.dumps(build_error("response too large: request less", -32005))
     return f"[{','.join(responses)}]" if isinstance(parsed, list) else responses[0]
 
 
-def _forward(chain: JournaledChain, request: _Request, deadline_s: float) -> dict[str, Any]:
+def _forward(chain: JournaledChain, request: _Request, deadline_s: float, is_remote: bool) -> dict[str, Any]:
     first = request.params[0] if request.params else None
     if request.method in _READS:
         return chain.read(request.method, *request.params)
     if request.method in _CALLS:
         if isinstance(first, dict):
+            if is_remote and not _ACCOUNT.fullmatch(str(first.get("to"))):
+                return build_error("only the hub may simulate a contract creation or call a precompile")
             gas = str(first.get("gas") or hex(BLOCK_GAS_LIMIT))
             if re.fullmatch(r"0x[0-9a-fA-F]{1,16}", gas) and int(gas, 16) <= BLOCK_GAS_LIMIT:
                 call = partial(_call, chain, first, request.params[1:])
@@ -104,6 +110,28 @@ def _estimate_gas(call: Callable[[int], dict[str, Any]], enough: int, deadline_s
     return {"jsonrpc": "2.0", "result": hex(enough)}
 
 
+class _ClientQueues:
+    """Runs one request per remote address at a time, so that a flood mostly delays its sender."""
+
+    def __init__(self, chain: JournaledChain) -> None:
+        self._chain, self._lock = chain, threading.Lock()
+        self._queues: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
+
+    def respond(self, address: str | None, body: bytes) -> str:
+        """Return the response to a request. The hub's own have no address, and are not queued."""
+        if address is None:
+            return _respond(self._chain, body, is_remote=False)
+        with self._lock:
+            queue = self._queues.setdefault(address, threading.Semaphore())
+        # nginx stops counting a request when its client disconnects, so only the timeout limits the queue.
+        if not queue.acquire(timeout=_MAX_QUEUE_S):
+            return json.dumps(build_error("too many requests from this address", 429))
+        try:
+            return _respond(self._chain, body, is_remote=True)
+        finally:
+            queue.release()
+
+
 class _Server(ThreadingHTTPServer):
     request_queue_size = 256
 
@@ -111,6 +139,7 @@ class _Server(ThreadingHTTPServer):
 @contextmanager
 def serve_chain(chain: JournaledChain, port: int) -> Iterator[None]:
     """Serve the chain on a loopback port during the block. Other machines reach it through nginx."""
+    queues = _ClientQueues(chain)
 
     class Handler(BaseHTTPRequestHandler):
         timeout = 10
@@ -122,7 +151,9 @@ def serve_chain(chain: JournaledChain, port: int) -> Iterator[None]:
                 return
             # Either the client has left, or the chain has failed, which its next `seal` reports.
             with suppress(OSError):
-                body = _respond(chain, self.rfile.read(int(length))).encode()
+                body = queues.respond(
+                    self.headers.get("X-Forwarded-For"), self.rfile.read(int(length))
+                ).encode()
                 self.send_response(HTTPStatus.OK)
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(body)))
