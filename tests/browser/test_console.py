@@ -81,6 +81,7 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     page.get_by_label("API token").fill("wrong")
     console.press("Sign in")
     console.check("sign-in", "unknown")
+    assert page.evaluate("sessionStorage.length") == 0
     console.sign_in(Scope.REVIEW)
     console.check("inbox", "sepsis")
     console.visit("sepsis")

@@ -138,6 +138,14 @@ class DictionaryCheck:
                 (contradictions if problem.refuses else warnings).append(_format(name, problem, tallies))
         return contradictions, warnings
 
+    def find_contradicted_column(self) -> str | None:
+        """Return the first column about which `review` has a contradiction, if any."""
+        for name, reader in self._readers.items():
+            for tally in self._tallies[name].values():
+                if any(problem.refuses for problem in self._judge(reader, tally)):
+                    return name
+        return None
+
     def _check_mapping(self, reader: CellReader) -> Iterator[str]:
         name, column, own = reader.name, reader.column, reader.own
         if isinstance(reader, ImageReader):

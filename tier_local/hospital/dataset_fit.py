@@ -1,11 +1,13 @@
 """Checks of whether records that were stored for one task can serve another.
 
 Registration keeps only a task's columns, converted to its dictionary. So two things are compared with the
-other task: the stored values, and the task for which they were converted. No reason quotes a record.
+other task: the stored values, and the task for which they were converted. A reason names at most a column:
+the task's author chooses the limits, so counts or positions of the values outside them would reveal records.
 """
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from pydantic import BaseModel
 
@@ -18,13 +20,16 @@ from tier_local.data.records import InvalidRecordError, Record, RecordReader
 
 
 class DatasetCheck(BaseModel):
-    """The result of the check with which a data set's records were registered."""
+    """The result of the check with which a data set's records were registered.
+
+    Warnings are only counted, because their texts point to single rows.
+    """
 
     time_unix_s: int
     task_name: str
     columns: list[str]
     rejected_rows: int
-    warnings: list[str]
+    warnings: int
 
 
 class Provenance(BaseModel):
@@ -99,13 +104,14 @@ def _find_contradictions(data: Data, records: Iterable[Record], provenance: Prov
 
     # Whoever wrote the files may have confirmed unusual values, and has no other way to do so.
     check = DictionaryCheck(data, dict.fromkeys(names, ColumnMapping(confirmed=provenance is None)))
-    for number, record in enumerate(records, 1):
+    for record in records:
         cells = {**(record.subgroup_fields or {}), **(record.fields or {})}
-        try:
-            check.convert({name: cells[name] for name in names if name in cells}, f"record {number}")
-        except InvalidRecordError as reason:
-            return [str(reason)]
-    return check.review()[0]
+        # The check has counted the unreadable number, and objects if there are many.
+        with suppress(InvalidRecordError):
+            check.convert({name: cells[name] for name in names if name in cells}, "")
+    if (name := check.find_contradicted_column()) is None:
+        return []
+    return [f"the values of {quote(name)} contradict the task's dictionary"]
 
 
 def _has_own_encoding(data: Data) -> bool:

@@ -143,7 +143,7 @@ class TaskReview(TaskSummary):
     """A task's use of the hospital's records in plain language, and its risks.
 
     Each line of `description` is `Label: text`. `obstacle` says why the data set of a planned approval
-    cannot serve the task.
+    cannot serve the task. Only the approval itself checks the stored values.
     """
 
     planned_rounds: int
@@ -373,7 +373,7 @@ class Hospital:
         policy = self.read_policy()
         summary = self._summarize_task(spec.digest, spec.name, policy)
         description, warnings = describe_task(spec), find_risks(spec, policy)
-        description += describe_parties(self.settings.network)
+        description += describe_parties(spec, self.settings.network)
         description += describe_weights(spec, grant := grant or summary.grant)
         if grant:
             description += describe_grant(spec, grant)
@@ -398,9 +398,12 @@ class Hospital:
         )
 
     def find_obstacle(self, spec: TaskSpec, dataset: str) -> str | None:
-        """Return why a data set's protection or records rule out a task's approval, if they do."""
+        """Return why a data set's protection or stored columns rule out a task's approval, if they do.
+
+        No value decides this: any token can ask, about a spec that the server chose, and is not audited.
+        """
         try:
-            self._require_usable(spec, dataset, self.read_policy())
+            self._require_usable(spec, dataset, self.read_policy(), with_values=False)
         except CommandError as error:
             return str(error)
         return None
@@ -412,7 +415,7 @@ class Hospital:
 
         An initial adapter that cannot be recomputed yet is left to the site, which checks before every job.
         """
-        self._require_usable(spec, grant.dataset, policy := self.read_policy())
+        self._require_usable(spec, grant.dataset, policy := self.read_policy(), with_values=True)
         if set(grant.uses) == {"statistics"}:
             # Counting runs no model, and the site checks the base model before it validates one.
             return
@@ -819,7 +822,7 @@ class Hospital:
             task_name=spec.name,
             columns=[*spec.data.columns, *spec.data.subgroup_columns],
             rejected_rows=checked.count_excluded().records,
-            warnings=checked.warnings,
+            warnings=len(checked.warnings),
         )
         digest = hash_record_lines(files)
         provenance = Provenance(
@@ -834,13 +837,12 @@ class Hospital:
             checked.count_excluded().write(dataset.folder)
         return checked.summarize(split) | {"dataset": dataset.name, "revoked": revoked}
 
-    def _require_usable(self, spec: TaskSpec, name: str, policy: Policy) -> None:
+    def _require_usable(self, spec: TaskSpec, name: str, policy: Policy, *, with_values: bool) -> None:
         (dataset := self.get_protection(name)).require_fit(policy, spec)
         if hash_record_files(folder := dataset.folder) is None:
             return
-        if reasons := find_misfits(
-            spec, self._open(folder).read_unparsed(), self._read_provenance(name, folder)
-        ):
+        lines = self._open(folder).read_unparsed() if with_values else ()
+        if reasons := find_misfits(spec, lines, self._read_provenance(name, folder)):
             raise ConflictError(
                 f"the data set {name} does not fit the task: {'; '.join(reasons)}. "
                 "Approve the task for a new data set, and register its records there",

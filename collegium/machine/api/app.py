@@ -51,7 +51,8 @@ Id = Annotated[int, fastapi.Path(ge=1, le=MAX_SAFE_INTEGER)]
 
 _ABOUT = (
     "Send a token of this machine as `Authorization: Bearer TOKEN`. The scope `operate` includes `read`, and "
-    "`policy` includes both. Errors are problem documents (RFC 9457) with a stable `code`. Long operations "
+    "`policy` includes both. A hospital's scope `review` has only the operations whose tag names it. "
+    "Errors are problem documents (RFC 9457) with a stable `code`. Long operations "
     "return 202 and a job: poll the URL in `Location`."
 )
 _DOCS_POLICY = "default-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'"

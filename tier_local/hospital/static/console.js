@@ -54,6 +54,8 @@ async function refresh() {
     if (!token) page = signIn();
     else page = PAGES.has(name) ? await PAGES.get(name).load({ argument, token, refresh }) : { title: "Page not found" };
   } catch (error) {
+    // What was pasted may be some other secret.
+    if (error.status === 401 && number === latest) forgetToken();
     page = token ? { title: "This page cannot be shown", content: errorNote(error.message) } : signIn(error);
   }
   // A slow page must not replace one that was opened after it.

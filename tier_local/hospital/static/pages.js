@@ -53,7 +53,7 @@ export async function datasets() {
     ["Checked", `${formatTime(check.time_unix_s)}, for ${check.task_name}`],
     ["Stored columns", check.columns.join(", ") || "Text"],
     ["Rejected rows", formatCount(check.rejected_rows)],
-    ["Dictionary warnings", check.warnings.length ? check.warnings.map((text) => note("warn", text)) : "None"],
+    ["Dictionary warnings", formatCount(check.warnings)],
   ];
   const waiting = tasks.filter((task) => task.status === "approved" && !found.some((each) => each.name === task.grant.dataset));
   return {

@@ -123,7 +123,7 @@ def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) ->
     }
 
 
-def describe_parties(network: str) -> list[str]:
+def describe_parties(spec: TaskSpec, network: str) -> list[str]:
     """Return lines that say who asks a hospital of this network for a task, and who receives its results."""
     asker = (
         f"your network, {network}. Your site cannot verify who wrote the task, or that the council signed it"
@@ -132,6 +132,8 @@ def describe_parties(network: str) -> list[str]:
         "your network's server, which combines its hospitals' results. The hub, the task's other networks "
         "and the validators get the network's updates and the model. The network's scores go on the chain"
     )
+    if spec.training.workflow != "fedavg":
+        recipients += ". Other hospitals of your network get your own updates"
     return [f"{label + ':':<13}{text}" for label, text in (("Asked by", asker), ("Recipients", recipients))]
 
 

@@ -49,6 +49,8 @@ def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> No
         try:
             until(responds, 120, "the API")
             assert not leftover.exists()
+            for path in ("/", "/console/console.js", "/console/dashboard.css"):
+                assert client.get(path).is_success, path
             with ExitStack() as silent:
                 connect = partial(socket.create_connection, ("127.0.0.1", port), timeout=60)
                 other_address = silent.enter_context(connect(source_address=("127.0.0.2", 0)))

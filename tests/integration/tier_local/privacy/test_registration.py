@@ -148,6 +148,27 @@ def test_a_further_task_must_agree_with_the_stored_values(site: Site, private: D
     assert len(site.hospital.read_policy().grants) == 1
 
 
+def test_offers_with_chosen_limits_do_not_query_the_records(site: Site, private: DraftedTask) -> None:
+    site.join(private, "stays", [PILOT_ROWS[0] | {"lactate": "<1"}, *PILOT_ROWS[1:]])
+    client, refusals = open_client(API, site.hospital.file), set()
+    for maximum in (45, 60):
+        spec = with_column(private, "age", type="number", constraints={"maximum": maximum}).spec
+        store_offered_task(site.home / "state", spec)
+        assert client.get(f"/v1/tasks/{spec.digest}?dataset=stays").json()["obstacle"] is None
+        refusals.add(client.put(f"/v1/tasks/{spec.digest}/approval?dataset=stays").json()["detail"])
+    assert len(refusals) == 1
+    assert client.get("/v1/datasets").json()["items"][0]["check"]["warnings"] == 1
+
+
+def test_one_unreadable_value_does_not_decide_an_approval(site: Site, private: DraftedTask) -> None:
+    site.join(private, "stays")
+    file = site.home / "records/stays/train.jsonl"
+    first, *others = map(json.loads, file.read_text().splitlines())
+    first["fields"]["age"] = "old"
+    write_rows(file, [first, *others])
+    assert approve(site, private) == (200, None)
+
+
 def test_a_refresh_is_checked_against_the_other_tasks(
     site: Site, private: DraftedTask, per_record: DraftedTask
 ) -> None:
