@@ -1,4 +1,4 @@
-"""The description of a job: one training, vote, count or validation at a network's hospitals.
+"""The description of a job: one training, vote, count, validation or delivery at a network's hospitals.
 
 A node writes it, and the network's server runs it. It names files by digest, so it means the same on both.
 """
@@ -18,7 +18,7 @@ from contracts.task.recipe import Recipe, list_proposals
 
 GrantedUse = Literal["train", "evaluate", "statistics"]
 """The uses for which a hospital can approve a task. `statistics` includes validation."""
-JobKind = Literal[GrantedUse, "validate"]
+JobKind = Literal[GrantedUse, "validate", "deliver"]
 OtherDestination = Literal["flock", "site_report"]
 """`flock` is a FLock task's other participants. A `site_report` names the hospital in a validation."""
 Destination = Literal["consortium", "flock"]
@@ -34,9 +34,9 @@ class Job(BaseModel):
     """The work that a node requests from its network.
 
     Attributes:
-        kind: What the hospitals do with their records.
+        kind: What the hospitals do with their records. `deliver` reads none: they store the parent.
         spec: The task.
-        parent_digest: The adapter from which the round starts, or the model to validate.
+        parent_digest: The adapter from which the round starts, or the model to validate or deliver.
         candidates: What to evaluate besides the parent, by name: an adapter's digest, or a recipe from
             which the hospitals compute the adapter.
         round_number: Position in the learning rate schedule; aborted rounds do not count.

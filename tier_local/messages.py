@@ -7,7 +7,7 @@ This module imports neither torch nor NVFlare.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, Literal, Self, get_args
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, model_validator
@@ -110,7 +110,7 @@ class InnerRound(_StrictModel):
 
 
 class _Request(_StrictModel):
-    job_kinds: ClassVar[tuple[JobKind, ...]] = get_args(JobKind)
+    job_kinds: ClassVar[tuple[JobKind, ...]] = ("train", "evaluate", "statistics", "validate")
     """The jobs in which this request can occur. The policy judges a request by its job's kind."""
 
     job: JobHeader
@@ -194,6 +194,14 @@ class Validate(_AdapterRequest):
     type: Literal["validate"] = "validate"
 
 
+class Deliver(_Request):
+    """Asks a site to store a task's final model, the job's parent, with any momentum. It has no precheck."""
+
+    job_kinds = ("deliver",)
+    type: Literal["deliver"] = "deliver"
+    model: FileReference | None = None
+
+
 class Aggregate(_AdapterRequest):
     """Asks a swarm's aggregator for the average of the members' encrypted updates."""
 
@@ -222,7 +230,7 @@ class Unmask(_Request):
     signatures: Annotated[dict[SiteName, Hex], Field(max_length=100)]
 
 
-Request = Precheck | DryRun | Train | Evaluate | Statistics | Validate | Aggregate | Mask | Unmask
+Request = Precheck | DryRun | Train | Evaluate | Statistics | Validate | Deliver | Aggregate | Mask | Unmask
 _REQUESTS: TypeAdapter[Request] = TypeAdapter(Annotated[Request, Field(discriminator="type")])
 
 
@@ -264,7 +272,7 @@ class LossSums(_StrictModel):
 
 
 class AcceptanceReply(_StrictModel):
-    """The reply to `Precheck` and `DryRun`: the site would do the job."""
+    """The reply to `Precheck` and `DryRun`: the site would do the job. To `Deliver`: it has the model."""
 
     type: Literal["acceptance"] = "acceptance"
     key: SignedKey | None = None

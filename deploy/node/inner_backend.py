@@ -1,7 +1,7 @@
 """A node's built-in inner tier: implements ``tier_global``'s ``InnerBackend`` with ``tier_local``."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -56,6 +56,11 @@ class LocalTierBackend:
             return commands.validate(
                 Network.read(self._settings_file), job, files, out, self._runner, min_sites
             )
+
+    def deliver(self, job: Job, files: JobFiles, out: Path, sites: Collection[str]) -> set[str]:
+        """Have `sites` store the job's parent as the task's final model, and return those to try again."""
+        with _translate_errors():
+            return commands.deliver(Network.read(self._settings_file), job, files, out, sites, self._runner)
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of the policy that the network approves for each hospital."""

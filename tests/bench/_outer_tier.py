@@ -55,6 +55,7 @@ def write_node(hub: Consortium, folder: Path, member: Network, **settings: Any) 
         deployment_file=str(folder / "deployment.json"),
         reports_status=False,
         validates_models=False,
+        delivers_models=False,
         allowed_bundles=[installed_bundle()],
         **settings,
     )

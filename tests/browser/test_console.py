@@ -129,6 +129,7 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
 def test_an_operator_sees_what_happened_and_pauses(console: Console, task: DraftedTask) -> None:
     hospital = console.site.hospital
     decode_success(console.site.request(task, "train"))
+    decode_success(console.site.deliver(task.spec, task.initial))
     result = hospital.personalize(task.spec, task.initial, task.spec.initial_adapter_digest, 1, print)
     console.sign_in(Scope.OPERATE)
     console.visit("Data sets")
@@ -137,7 +138,9 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     console.check("privacy", f"{hospital.read_privacy_budget().tasks[0].epsilon:.2f} of 8", "adapter")
     expect(console.page.locator("tbody th").last).to_have_text("1")
     console.visit("Results")
-    console.check("results", f"{result.models['personalized']['loss_nats']:.3f}")
+    console.check(
+        "results", task.spec.initial_adapter_digest, f"{result.models['personalized']['loss_nats']:.3f}"
+    )
     console.visit("Status and pause")
     console.press("Pause the site")
     console.check("paused", "Resume the site")

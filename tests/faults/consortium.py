@@ -132,6 +132,7 @@ def write_node(deployed: Consortium, network: Network) -> None:
         "inner_backend": "tests.support.inner_double:InnerDouble",
         "reports_status": False,
         "validates_models": False,
+        "delivers_models": False,
         "allowed_bundles": [installed_bundle()],
     }
     set_settings(folder / "node.toml", **config)

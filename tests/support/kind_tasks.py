@@ -4,7 +4,9 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, get_args
+from unittest.mock import Mock
 
+from contracts.digests import sha256_digest
 from contracts.job import GrantedUse, JobKind
 from contracts.task import TaskSpec
 from tests.integration.collegium.machine import test_backup
@@ -13,8 +15,9 @@ from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
 from tier_local.data.layout import PATIENT_COLUMNS
 from tier_local.hospital.operations import Hospital
-from tier_local.messages import Meta
+from tier_local.messages import Deliver, FileReference, JobHeader, Meta, encode_request
 from tier_local.runners.commands import read_spec
+from tier_local.site.handlers import handle_request
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.schema import OutsideWeights
@@ -83,6 +86,15 @@ class Site:
     def approve(self, spec: TaskSpec, dataset: str = "default") -> None:
         grant = build_grant(dataset, 1000, get_args(GrantedUse), outside_weights=get_args(OutsideWeights))
         self.hospital.approve_task(spec, grant)
+
+    def deliver(self, spec: TaskSpec, model: bytes, digest: str | None = None) -> Meta:
+        site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})
+        text, digest = spec.canonical_bytes().decode(), digest or sha256_digest(model)
+        job = JobHeader(kind="deliver", spec=text, parent_digest=digest, round_number=1)
+        request = Deliver(job=job, model=FileReference(owner_cell="server", reference="0"))
+        return handle_request(
+            site, encode_request(request), Mock(fetch=lambda _, into, __: into.write(model))
+        )
 
     def request(self, task: DraftedTask, kind: JobKind) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})

@@ -4,6 +4,8 @@ import copy
 import json
 from typing import Any
 
+import numpy as np
+
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.digests import ZERO_DIGEST
 from contracts.task import TaskSpec
@@ -39,6 +41,16 @@ def document(manifest: Manifest | None = None, **parts: Any) -> dict[str, Any]:
 def task_spec(manifest: Manifest | None = None, **parts: Any) -> TaskSpec:
     """The spec, with some of its parts replaced."""
     return TaskSpec.parse(json.dumps(document(manifest, **parts)).encode())
+
+
+def build_final_model(spec: TaskSpec) -> bytes:
+    """Return a file that the task's last round could have produced, with any momentum."""
+    manifest = spec.parent_manifest
+    return bytes(
+        manifest.encode(
+            {name: np.full(each.shape, 0.01, each.dtype) for name, each in manifest.layouts.items()}
+        )
+    )
 
 
 def changed(spec: TaskSpec, **parts: Any) -> TaskSpec:

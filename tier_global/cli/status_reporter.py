@@ -5,7 +5,7 @@ import math
 import queue
 import threading
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
@@ -24,7 +24,7 @@ from contracts.protocol.terms import DAY_S
 from contracts.sanitize import sanitize_excerpt
 from tier_global.cli.hub_link import open_operator_client, request_token
 from tier_global.cli.sandboxed_calls import open_sandboxed, open_status_query
-from tier_global.cli.validation import MAX_JOB_S, ValidationScheduler, report_validation
+from tier_global.cli.validation import MAX_JOB_S, TaskEndScheduler, deliver_model, report_validation
 from tier_global.errors import InnerJobError, TierGlobalError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import connect_chain
@@ -157,16 +157,22 @@ def merge_heartbeats(
 
 
 def report_forever(config: NodeConfig) -> NoReturn:
-    """Report the sites' status and finished tasks' validations forever, signing in with the node's key."""
+    """Report the sites' status, and validate and deliver final models, signing in with the node's key."""
     clock, errors = Clock(), queue.SimpleQueue[BaseException]()
 
     def with_current_key() -> NodeConfig:
         # Read the settings again, because the key may have been rotated.
         return config.model_copy(update={"key_file": NodeConfig.load(config.file).key_file})
 
-    def validate(backend: InnerBackend, task: int, token: str) -> None:
-        # If the token expires meanwhile, the next attempt sends the stored report.
-        report_validation(config, backend, task, lambda: token)
+    def run_step(backend: InnerBackend, step: str, task: int, token: str) -> None:
+        if step == "deliver":
+            deliver_model(config, backend, task, token)
+        else:
+            # If the token expires meanwhile, the next attempt sends the stored report.
+            report_validation(config, backend, task, lambda: token)
+
+    def start_step(step: str, task: int) -> None:
+        run_in_sandbox(step, task, request_token(with_current_key()))
 
     def repeat(run_once: Callable[[], None], interval_s: float) -> None:
         try:
@@ -178,7 +184,7 @@ def report_forever(config: NodeConfig) -> NoReturn:
 
     with (
         open_status_query(config) as query_status,
-        open_sandboxed(config, validate, TypeAdapter(None), 2 * MAX_JOB_S) as validate_in_sandbox,
+        open_sandboxed(config, run_step, TypeAdapter(None), 3 * MAX_JOB_S) as run_in_sandbox,
     ):
         reporter = StatusReporter(
             config.address,
@@ -187,15 +193,16 @@ def report_forever(config: NodeConfig) -> NoReturn:
             lambda: open_operator_client(with_current_key()),
             clock,
         )
-        scheduler = ValidationScheduler(
+        steps = {"validate": config.validates_models, "deliver": config.delivers_models}
+        scheduler = TaskEndScheduler(
             config.address,
             cache(lambda: connect_chain(config)),
-            lambda task: validate_in_sandbox(task, request_token(with_current_key())),
+            {step: partial(start_step, step) for step, is_on in steps.items() if is_on},
             clock,
         )
         if config.reports_status:
             threading.Thread(target=repeat, args=(reporter.run_once, POLL_INTERVAL_S), daemon=True).start()
-        if config.validates_models:
+        if any(steps.values()):
             threading.Thread(
                 target=repeat, args=(scheduler.run_once, _TASK_POLL_INTERVAL_S), daemon=True
             ).start()

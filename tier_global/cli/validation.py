@@ -1,13 +1,16 @@
-"""Validation of a task's model at the network's hospitals: on request, and by itself when the task ends."""
+"""The end of a task at the network's hospitals: delivery and validation of its model."""
 
 import logging
 import secrets
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+from pydantic import TypeAdapter
 
 from collegium.client.api import Client
 from collegium.client.errors import HubError
@@ -19,6 +22,7 @@ from contracts.job import Job
 from contracts.protocol.terms import DAY_S
 from contracts.protocol.views import TaskView
 from contracts.sanitize import sanitize_excerpt
+from contracts.task import TaskSpec
 from contracts.validation.statistics import NetworkValidation
 from tier_global.cli.hub_link import connect_hub, verify_model
 from tier_global.errors import InnerJobError, TierGlobalError
@@ -30,10 +34,11 @@ from tier_global.rounds.files import RoundFiles
 
 MAX_JOB_S = DAY_S
 RETRY_DAYS = 7
-"""The retry period of a validation, from the task's end."""
+"""The retry period of a validation or delivery, from the task's end."""
 _MIN_JOB_S = 3600
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 60.0, 3600.0
 _REPORTS_FOLDER = "validations"
+_SITE_NAMES = TypeAdapter(set[str])
 
 log = logging.getLogger("collegium.node")
 
@@ -57,9 +62,8 @@ def report_validation(
         TierGlobalError: The chain cannot be read, or the model does not descend from true aggregates.
         HubError: The hub is unreachable or rejects a request.
     """
-    state, folder = connect_chain(config).task(task), config.state_folder / _REPORTS_FOLDER / str(task)
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with locked_folder(folder):
+    state = connect_chain(config).task(task)
+    with locked_folder(folder := _make_folder(config, task)):
         file = folder / f"{state.parent_digest}.json"
         report = earlier = NetworkValidation.model_validate_json(file.read_bytes()) if file.exists() else None
         if report is None or repeat:
@@ -73,6 +77,73 @@ def report_validation(
     return report
 
 
+def deliver_model(config: NodeConfig, backend: InnerBackend, task: int, token: str) -> None:
+    """Send a finished task's model to the hospitals that still lack it.
+
+    Raises:
+        InnerJobError: One of them is not connected or did not store it, so the call must be repeated.
+        TierGlobalError: The chain cannot be read, or the model does not descend from true aggregates.
+        HubError: The model cannot be downloaded.
+    """
+    state = connect_chain(config).task(task)
+    with locked_folder(folder := _make_folder(config, task)):
+        _deliver(backend, state, folder, _download_model(config, task, state, token))
+
+
+def _deliver(
+    backend: InnerBackend,
+    state: TaskView,
+    folder: Path,
+    download: AbstractContextManager[tuple[TaskSpec, Path]],
+) -> None:
+    file = folder / f"{state.parent_digest}.delivered"
+    done = _SITE_NAMES.validate_json(file.read_bytes()) if file.exists() else set()
+    sites = [each for each in backend.status().sites if each.name not in done]
+    missing = asked = {each.name for each in sites}
+    # A job without a connected site would wait until its deadline.
+    if any(each.problem not in ("not_connected", "server_unreachable") for each in sites):
+        with download as (spec, model):
+            job = Job(
+                kind="deliver",
+                spec=spec,
+                parent_digest=state.parent_digest,
+                deadline_unix_s=_compute_deadline(state),
+            )
+            missing = backend.deliver(job, {state.parent_digest: model}, model.with_name("out"), asked)
+        atomic_write(file, _SITE_NAMES.dump_json(done | (asked - missing)), is_private=True)
+    if missing:
+        raise InnerJobError("the delivery is incomplete", f"it has not reached {', '.join(sorted(missing))}")
+
+
+@contextmanager
+def _download_model(
+    config: NodeConfig, task: int, state: TaskView, token: str
+) -> Iterator[tuple[TaskSpec, Path]]:
+    """Yield the task's spec, and its verified model in a temporary folder."""
+    verify_model(config, hub := connect_hub(config, token), task, state)
+    with TemporaryDirectory() as scratch:
+        spec = RoundFiles(Path(scratch), hub).spec(state.terms.spec_digest)
+        hub.download(state.parent_digest, model := Path(scratch, "model"), spec.parent_manifest.file_bytes)
+        yield spec, model
+
+
+def _make_folder(config: NodeConfig, task: int) -> Path:
+    (folder := config.state_folder / _REPORTS_FOLDER / str(task)).mkdir(
+        mode=0o700, parents=True, exist_ok=True
+    )
+    return folder
+
+
+def _compute_deadline(state: TaskView) -> float:
+    return time.time() + min(max(_MIN_JOB_S, state.terms.committing_s), MAX_JOB_S)
+
+
+def _has_final_model(state: TaskView, node: str) -> bool:
+    return (
+        state.is_over and node in state.approved and state.parent_digest != state.terms.initial_adapter_digest
+    )
+
+
 def _run_job(
     config: NodeConfig,
     backend: InnerBackend,
@@ -81,15 +152,20 @@ def _run_job(
     token: str,
     earlier: NetworkValidation | None,
 ) -> NetworkValidation:
-    verify_model(config, hub := connect_hub(config, token), task, state)
-    with TemporaryDirectory() as scratch:
-        spec = RoundFiles(Path(scratch), hub).spec(state.terms.spec_digest)
-        hub.download(state.parent_digest, model := Path(scratch, "model"), spec.parent_manifest.file_bytes)
+    with _download_model(config, task, state, token) as (spec, model):
+        if config.delivers_models and _has_final_model(state, config.address):
+            # Delivering now saves a second download and a second standing job.
+            try:
+                _deliver(backend, state, _make_folder(config, task), nullcontext((spec, model)))
+            except InnerJobError as error:
+                log.warning(
+                    "could not deliver the model of task %d: %s", task, sanitize_excerpt(error.detail)
+                )
         job = Job(
             kind="validate",
             spec=spec,
             parent_digest=state.parent_digest,
-            deadline_unix_s=time.time() + min(max(_MIN_JOB_S, state.terms.committing_s), MAX_JOB_S),
+            deadline_unix_s=_compute_deadline(state),
             # After a crash, the network's server recognizes the first job by its purpose.
             purpose=secrets.token_hex(16) if earlier else f"validation:{task}",
         )
@@ -97,20 +173,20 @@ def _run_job(
         if earlier and earlier.absent_sites and spec.privacy:
             # Keep the others' budget until an absent hospital is back.
             min_sites += 1
-        return backend.validate(job, {state.parent_digest: model}, Path(scratch, "out"), min_sites)
+        return backend.validate(job, {state.parent_digest: model}, model.with_name("out"), min_sites)
 
 
 def _count_cohort_sites(report: NetworkValidation) -> int:
     return report.cohort.sites if report.cohort else 0
 
 
-class ValidationScheduler:
-    """Has the model of every task that the node approved validated when the task ends.
+class TaskEndScheduler:
+    """Runs some steps for every task that the node approved, when the task ends with a trained model.
 
     Args:
         node: The node's address.
         connect: Returns the view of the chain.
-        validate: Runs `report_validation` for a task. A restart repeats the call.
+        steps: Functions of a task's number, by verb. Each is retried on its own. A restart repeats them.
         clock: The time source.
     """
 
@@ -118,36 +194,33 @@ class ValidationScheduler:
         self,
         node: str,
         connect: Callable[[], JsonRpcChainView],
-        validate: Callable[[int], None],
+        steps: Mapping[str, Callable[[int], None]],
         clock: Clock,
     ) -> None:
-        self._node, self._connect, self._validate, self._clock = node, connect, validate, clock
-        self._finished: set[int] = set()
+        self._node, self._connect, self._steps, self._clock = node, connect, steps, clock
+        self._finished: set[tuple[str, int]] = set()
         self._failures = Counter[str]()
         self._retry_at_s: dict[str, float] = {}
 
     def run_once(self) -> None:
-        """Validate the models that are due. Expected errors are logged, and retried with backoff."""
-        self._attempt("list the tasks to validate", self._check_tasks)
+        """Run the steps that are due. Expected errors are logged, and retried with backoff."""
+        self._attempt("list the finished tasks", self._check_tasks)
 
     def _check_tasks(self) -> None:
         for task in range(1, self._connect().read(int, "Tasks", "taskCount") + 1):
-            if task not in self._finished:
-                self._attempt(f"validate task {task}", partial(self._check_task, task))
+            for step in self._steps:
+                if (step, task) not in self._finished:
+                    self._attempt(f"{step} task {task}", partial(self._check_task, step, task))
 
-    def _check_task(self, task: int) -> None:
+    def _check_task(self, step: str, task: int) -> None:
         if not (state := self._connect().task(task)).is_over:
             return
         is_recent = self._clock.now_unix_s() < state.ended_unix_s + RETRY_DAYS * DAY_S
-        if (
-            is_recent
-            and self._node in state.approved
-            and state.parent_digest != state.terms.initial_adapter_digest
-        ):
-            log.info("validating the model of task %d", task)
-            self._validate(task)
-            log.info("reported the validation of task %d", task)
-        self._finished.add(task)
+        if is_recent and _has_final_model(state, self._node):
+            log.info("%s the model of task %d: started", step, task)
+            self._steps[step](task)
+            log.info("%s the model of task %d: done", step, task)
+        self._finished.add((step, task))
 
     def _attempt(self, what: str, work: Callable[[], None]) -> None:
         if self._clock.monotonic_s() < self._retry_at_s.get(what, 0):

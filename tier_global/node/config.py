@@ -65,6 +65,8 @@ class NodeConfig(BaseModel):
         str | None, Field(pattern=r"^[\w.]+:\w+$", examples=["my_package:MyBackend"])
     ] = None
     """An installed Python class, as ``MODULE:NAME``, to use instead of the built-in inner tier."""
+    delivers_models: bool = True
+    """Whether the node sends a task's final model to the hospitals that approved the task."""
     validates_models: bool = True
     """Whether the node validates a task's model when the task ends, and reports the result to the hub."""
     reports_status: bool = True

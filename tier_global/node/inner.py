@@ -6,7 +6,7 @@ The backend is loaded by name, because the tiers do not import each other (ADR 0
 
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Protocol, TypeVar, runtime_checkable
@@ -84,6 +84,9 @@ class InnerBackend(Protocol):
 
     def validate(self, job: Job, files: JobFiles, out: Path, min_sites: int = 1) -> NetworkValidation:
         """Evaluate the job's parent on the hospitals' test patients, if `min_sites` accept the job."""
+
+    def deliver(self, job: Job, files: JobFiles, out: Path, sites: Collection[str]) -> set[str]:
+        """Have `sites` store the job's parent as the task's final model, and return those to try again."""
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of each hospital's policy, which the node signs when it approves a task."""

@@ -60,6 +60,7 @@ from tier_local.hospital.datasets import Registration, Waiver
 from tier_local.hospital.operations import (
     EXPORT_FILE,
     DatasetSummary,
+    FinalModel,
     Hospital,
     HospitalStatus,
     PluginSummary,
@@ -340,8 +341,16 @@ async def upload_dataset(
     )
 
 
+@read.get("/v1/tasks/{digest}/model")
+def get_final_model(spec: OfferDep, hospital: HospitalDep) -> FinalModel:
+    """Show the digest of the final model that the network delivered; 404 until it has arrived."""
+    return hospital.describe_final_model(spec)
+
+
 # The caller chooses the model, and exact losses under chosen models can spell out a record.
-@policy.post("/v1/tasks/{digest}/personalization", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+@policy.post(
+    "/v1/tasks/{digest}/personalization", status_code=HTTPStatus.ACCEPTED, openapi_extra=OPTIONAL_FILE_BODY
+)
 async def personalize_model(
     spec: OfferDep,
     hospital: HospitalDep,
@@ -349,7 +358,7 @@ async def personalize_model(
     model_digest: Annotated[Digest, Query(description="The final model's digest on the chain.")],
     rounds: Annotated[int | None, Query(ge=1, le=100_000, description="Default: as in the spec.")] = None,
 ) -> Job:
-    """Fine-tune the final `adapter.safetensors` in the body on the hospital's records. Nothing is sent."""
+    """Fine-tune the delivered model, or one in the body, on the hospital's records. Nothing is sent."""
     await run_in_threadpool(hospital.require_approved, spec)
     return await _start_upload_job(
         context, lambda file: partial(_personalize, hospital, spec, file, model_digest, rounds)
@@ -568,7 +577,7 @@ def _personalize(
     rounds: int | None,
     progress: ProgressCallback,
 ) -> None:
-    hospital.personalize(spec, mmap_file(file), digest, rounds, progress)
+    hospital.personalize(spec, mmap_file(file) if file.stat().st_size else None, digest, rounds, progress)
 
 
 async def _start_upload_job(context: Context, build_operation: Callable[[Path], Operation]) -> Job:

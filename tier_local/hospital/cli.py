@@ -508,10 +508,19 @@ def datasets(
     return CommandResult(data, "\n".join(lines) or "No data set is registered.")
 
 
+@app.result_command("final-model")
+def final_model(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
+    """Show the digest of the final model that your network has delivered for a task."""
+    found = hospital.describe_final_model(hospital.find_offer(_parse_digest(digest)))
+    return CommandResult(
+        found.model_dump(), f"the model {found.digest} has arrived; compare its digest with the chain's"
+    )
+
+
 @app.result_command("personalize")
 def personalize(
     model: Annotated[
-        Path, typer.Argument(help="The folder with the final task.json and adapter.safetensors.")
+        str, typer.Argument(help="The task's digest, or a folder with task.json and adapter.safetensors.")
     ],
     digest: Annotated[str, typer.Option(help="The final model's digest on the chain.")],
     rounds: Annotated[
@@ -524,9 +533,14 @@ def personalize(
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners.commands import read_spec
 
-    # Read the caller's files before root switches to the site's user.
-    spec, shared = read_spec(model / SPEC_FILE), mmap_copy(model / ADAPTER_FILE)
-    hospital = open_hospital(config)
+    shared: memoryview | None = None
+    if model.startswith("0x") and "/" not in model:
+        hospital = open_hospital(config)
+        spec = hospital.find_offer(_parse_digest(model))
+    else:
+        # Read the caller's files before root switches to the site's user.
+        spec, shared = read_spec(Path(model, SPEC_FILE)), mmap_copy(Path(model, ADAPTER_FILE))
+        hospital = open_hospital(config)
     hospital.personalize(spec, shared, _parse_digest(digest), rounds, print_status)
     audit_command(hospital.file, f"personalize the model of task {spec.digest}")
     return _describe_comparison(hospital, spec.digest)

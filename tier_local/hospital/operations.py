@@ -24,7 +24,7 @@ from collegium.system.checks import Check
 from collegium.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
-from contracts.digests import sha256_digest
+from contracts.digests import digest_chunks, sha256_digest
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
@@ -41,6 +41,7 @@ from tier_local.data.records import (
 from tier_local.data.rejected import REJECTED_FILE
 from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
+from tier_local.files import mmap_chunks
 from tier_local.hospital.dataset_fit import DatasetCheck, Provenance, find_conflicts, find_misfits
 from tier_local.hospital.datasets import DatasetProtection, Registration
 from tier_local.plugins import store as plugins
@@ -53,6 +54,7 @@ from tier_local.runners.participant import get_running_pid, has_changed_since_st
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.final_models import iter_final_model
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import approval, consent, privacy_budget
@@ -122,6 +124,13 @@ class TaskSummary(BaseModel):
     name: str | None
     status: TaskStatus
     grant: Grant | None
+
+
+class FinalModel(BaseModel):
+    """The model that the network delivered. Compare `digest`, that of the stored file, with the chain's."""
+
+    digest: str
+    size_bytes: int
 
 
 class DatasetSummary(BaseModel):
@@ -529,19 +538,32 @@ class Hospital:
             weakref.finalize(audit, held.pop_all().close)
         return audit
 
+    def describe_final_model(self, spec: TaskSpec) -> FinalModel:
+        """Hash the model that the network has delivered for a task."""
+        digest = digest_chunks(self._iter_final_model(spec))
+        return FinalModel(digest=digest, size_bytes=spec.parent_manifest.file_bytes)
+
     def personalize(
-        self, spec: TaskSpec, model: Buffer, digest: str, rounds: int | None, progress: Callable[[str], None]
+        self,
+        spec: TaskSpec,
+        model: Buffer | None,
+        digest: str,
+        rounds: int | None,
+        progress: Callable[[str], None],
     ) -> Evaluation:
         """Fine-tune an approved task's shared model, and compare it with training alone.
 
         Args:
             spec: The task.
-            model: The contents of the shared model's file.
+            model: The contents of the shared model's file. None uses the one that the network delivered.
             digest: The digest that the chain has for that file.
             rounds: Default: those of the task's privacy budget, its schedule or the default terms.
             progress: Receives a message every few seconds.
         """
         self.require_approved(spec)
+        if model is None:
+            # A copy, because the site's jobs could change the file after it is checked.
+            model = mmap_chunks(self._iter_final_model(spec))
         shared, site = read_parent(spec, digest, model), self.settings.site_file()
         folder, sandbox = self._get_results_folder(spec.digest), build_site_profile(site)
         for path in (self.settings.kit, *sandbox.read, *sandbox.write):
@@ -883,6 +905,19 @@ class Hospital:
                 message = "patients have withdrawn, so the file needs a patient column to leave them out"
                 raise ConflictError(message, "no_patient_column")
             return list(map(ledger.hash_patient, identifiers))
+
+    def _iter_final_model(self, spec: TaskSpec) -> Iterator[bytes]:
+        try:
+            yield from iter_final_model(self.settings.state_folder, spec)
+        except FileNotFoundError:
+            raise NotFoundError(
+                f"the network has not delivered the model of the task {spec.digest}"
+            ) from None
+        except OSError as error:
+            message = (
+                f"the delivered model is unusable: {error.strerror or error}; ask your network for the file"
+            )
+            raise ConflictError(message, "invalid_model") from error
 
     def _get_results_folder(self, digest: str) -> Path:
         return self.file.with_name(provisioning.RESULTS_FOLDER) / digest

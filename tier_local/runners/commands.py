@@ -3,7 +3,7 @@
 import math
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib.machinery import PathFinder
@@ -175,6 +175,28 @@ def validate(
     return validation
 
 
+def deliver(
+    network: Network,
+    job: Job,
+    files: JobFiles,
+    out: Path,
+    sites: Collection[str],
+    runner: Runner | None = None,
+) -> set[str]:
+    """Have `sites` store the job's parent as the task's final model, and return those to try again.
+
+    A site that has not approved the task is not among them. The rest is as in `run_job`.
+    """
+    overrides = {
+        "sites": tuple(each for each in network.sites if each.name in sites),
+        "min_sites": 1,
+        "reply_timeout_seconds": math.inf,
+        # Just long enough for a validation to take over the sites' processes.
+        "standing_job_timeout_seconds": 15,
+    }
+    return set(run_job(network.model_copy(update=overrides), job, files, out, runner).outcome.sites_left_out)
+
+
 def validate_adapter(
     network: Network, spec: TaskSpec, adapter: Path, out: Path, timeout_s: float = 3600
 ) -> NetworkValidation:
@@ -236,7 +258,7 @@ def run_job(
         raise InvalidInputError(
             "the simulator runs the sites on this machine: install collegium[hospital] here"
         )
-    if job.kind != "validate":
+    if job.kind not in ("validate", "deliver"):
         network = network.select_training_sites()
     network = pin_approved_policies(network, job.policy_digest)
     make_output_folder(out)

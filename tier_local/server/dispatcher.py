@@ -87,9 +87,9 @@ class _StandingJob:
     is_reused: bool = False
 
     def serves(self, submitted: SubmittedJob) -> bool:
-        """Return whether a job is for the same task and sites, and unless it is a validation, quorum."""
+        """Return whether a job is for the same task and sites, and unless the task is over, quorum."""
         own, other = self.latest.roster, submitted.roster
-        has_quorum = own.min_sites == other.min_sites or submitted.job.kind == "validate"
+        has_quorum = own.min_sites == other.min_sites or submitted.job.kind in ("validate", "deliver")
         return has_quorum and (self.latest.job.spec, own.sites) == (submitted.job.spec, other.sites)
 
 

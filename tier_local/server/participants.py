@@ -33,6 +33,7 @@ class Delivery(Generic[T]):
         adapters: The request's adapters, by name.
         proposals: The files that an evaluation's recipes use, by digest.
         updates: The encrypted updates for a swarm's aggregator, by sender.
+        model: The file of a final model.
         turn: In a cycle, this request's position among those of its inner round.
         turns: Their number.
         time_share: The fraction of its time that it may use. Masking needs the rest for later requests.
@@ -48,6 +49,7 @@ class Delivery(Generic[T]):
     adapters: Mapping[str, Tensors] = field(default_factory=dict)
     proposals: Mapping[str, Buffer] = field(default_factory=dict)
     updates: Mapping[str, Buffer] = field(default_factory=dict)
+    model: Buffer | None = None
     turn: int = 0
     turns: int = 1
     time_share: float = 1.0
@@ -70,7 +72,8 @@ class Delivery(Generic[T]):
             {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}
             for each in (self.proposals, self.updates)
         )
-        files = {"adapters": adapters, "proposals": proposals, "updates": updates}
+        model = None if self.model is None else publish_chunks(transport, split_buffer(self.model), folder)
+        files = {"adapters": adapters, "proposals": proposals, "updates": updates, "model": model}
         return self.request.model_copy(update={name: each for name, each in files.items() if each})
 
     def receive(self, reader: ReplyReader, reply: Reply) -> T | Failure:

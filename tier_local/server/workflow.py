@@ -1,4 +1,4 @@
-"""Server side of a job, independent of NVFlare: training, evaluation, statistics, validation or a dry run."""
+"""Server side of a job, independent of NVFlare: what to ask the sites, and how to combine the replies."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,6 +20,7 @@ from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.files import mmap_chunks
 from tier_local.messages import (
     JOB_KIND_LABELS,
+    Deliver,
     DryRun,
     Evaluate,
     Failure,
@@ -31,7 +32,8 @@ from tier_local.messages import (
     Validate,
 )
 from tier_local.network import Roster
-from tier_local.report import finite_or_none
+from tier_local.report import ExclusionReason, finite_or_none
+from tier_local.rules import Rule
 from tier_local.server.outcome import DryRunFailure, Outcome
 from tier_local.server.participants import Delivery, Participants, Send
 from tier_local.server.replies import ReplyReader, Vote
@@ -58,6 +60,8 @@ def run_workflow(
     header, sites, manifest = JobHeader.from_job(job, roster), Participants(roster, send), job.spec.manifest
     if job.is_dry_run:
         return Outcome(dry_run_failures=tuple(_dry_run(header, roster.sites, send)))
+    if job.kind == "deliver":
+        return _deliver(Deliver(job=header), inputs[job.parent_digest], roster.sites, send)
     adapters = {name: extract_adapter(job.spec, inputs[digest]) for name, digest in job.adapters.items()}
     digests = {
         name: digest_chunks(manifest.iter_chunks(adapters[name]))
@@ -87,6 +91,15 @@ def run_workflow(
             "traffic": sites.meter.traffic,
         }
     )
+
+
+def _deliver(request: Deliver, model: Buffer, sites: Sequence[str], send: Send) -> Outcome:
+    """Send every site the model. One that has not approved the task does not count as left out."""
+    replies = send(Delivery(request, ReplyReader.read_acceptance, sites, model=model, spare_sites=len(sites)))
+    rules = {site: each.rule for site, each in replies.items() if isinstance(each, Failure)}
+    left_out: dict[str, ExclusionReason] = {site: "no reply" for site in sites if site not in replies}
+    left_out |= {site: "failed" for site, rule in rules.items() if rule is not Rule.TASKS}
+    return Outcome(sites=tuple(sorted(replies.keys() - rules.keys())), sites_left_out=left_out)
 
 
 def _dry_run(header: JobHeader, sites: Sequence[str], send: Send) -> Iterator[DryRunFailure]:

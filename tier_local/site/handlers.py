@@ -17,6 +17,7 @@ from tier_local.devices import require_attention
 from tier_local.errors import InvalidInputError
 from tier_local.messages import (
     Aggregate,
+    Deliver,
     DryRun,
     Evaluate,
     Mask,
@@ -33,6 +34,7 @@ from tier_local.report import Progress
 from tier_local.site import results
 from tier_local.site.adapters import AdapterLoader, SiteAdapters
 from tier_local.site.cache import SiteCache
+from tier_local.site.final_models import store_final_model
 from tier_local.site.model import ProgressReporter, load_model, load_task_kind, select_workers
 from tier_local.site.permit import Permit, Released, SitePolicy, reject
 from tier_local.site.policy.budgets import round_down_count
@@ -106,6 +108,10 @@ class _Handlers:
                 return self._count()
             case Validate():
                 return self._validate(request)
+            case Deliver():
+                permit, approved = self.permit, self.permit.read_policy().grants
+                store_final_model(permit.site.state_folder, permit.spec, request, permit, approved)
+                return results.Receipt()
             case Aggregate():
                 return self._aggregate(request)
             case Mask():

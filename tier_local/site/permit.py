@@ -28,6 +28,7 @@ from tier_local.kinds.base import AnyKind
 from tier_local.messages import (
     JOB_KIND_LABELS,
     Aggregate,
+    Deliver,
     DryRun,
     Evaluate,
     FileReference,
@@ -282,7 +283,7 @@ class Permit(TaskPermit):
             case results.EncryptedUpdate():
                 self._log_record_use()
                 self._log_result(result.update)
-            case results.Average():
+            case results.Average() | results.Receipt():
                 self._log_message(result)
             case results.MaskingKey():
                 result = self._hold(result)
@@ -296,7 +297,9 @@ class Permit(TaskPermit):
         publish = partial(publish_chunks, self._transport, folder=self.site.work_folder)
         meta, inner = encode_reply(results.build_reply(self.spec, result, publish)), self.request.inner_round
         # The summary covers the whole log, which is too slow for every step.
-        is_due = inner.number in (1, inner.total) and not isinstance(self.request, Precheck | DryRun | Mask)
+        is_due = inner.number in (1, inner.total) and not isinstance(
+            self.request, Precheck | DryRun | Mask | Deliver
+        )
         return _attach_status(self._scope, meta, with_summary=is_due)
 
     def fail(self, error: Exception) -> Released:
@@ -380,7 +383,9 @@ class Permit(TaskPermit):
             require_granted_result(policy, self.spec, self._scope.use, log.rows, event)
             log.append(event)
 
-    def _log_message(self, message: results.Acceptance | results.Average | results.MaskingKey) -> None:
+    def _log_message(
+        self, message: results.Acceptance | results.Receipt | results.Average | results.MaskingKey
+    ) -> None:
         policy, payloads = self.read_policy(), results.list_payloads(self.spec, message)
         with self._scope.lock_log() as (log, now_unix_s):
             if self._scope.has_opened_records:
@@ -521,6 +526,9 @@ def _admit(scope: Scope) -> Workload:
     site, spec, request = scope.site, scope.spec, scope.request
     _require_fit(request, spec)
     policy = scope.require_policy()
+    if isinstance(request, Deliver):
+        # It reads no record and runs no code, so it needs no budget and no plugin.
+        return _measure(scope, policy, 0)
     workload = _measure(scope, policy, 0, RoundCheckpoints(site, spec, request).count_paid_steps())
     # The other requests only pass on results that have been paid for.
     if not isinstance(request, Aggregate | Mask | Unmask):
@@ -580,6 +588,8 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
             return results.Counts
         case Validate():
             return results.Performance
+        case Deliver():
+            return results.Receipt
         case Aggregate():
             return results.Average
         case Mask():

@@ -44,6 +44,11 @@ class Acceptance:
 
 
 @dataclass(frozen=True)
+class Receipt:
+    """The statement that the site has stored a task's final model."""
+
+
+@dataclass(frozen=True)
 class _Computed:
     result_id: str = field(default_factory=lambda: uuid4().hex, compare=False, kw_only=True)
     """Identifies the computation, so that it is charged once. It is kept in a checkpoint, and never sent."""
@@ -131,16 +136,20 @@ class MaskSeed:
 
 FromRecords = Update | Vote | Counts | Performance
 """The results that a budget pays for."""
-Result = Acceptance | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
+Result = Acceptance | Receipt | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
 
 
-def list_payloads(spec: TaskSpec, result: Acceptance | FromRecords | Average | MaskingKey) -> list[Payload]:
+def list_payloads(
+    spec: TaskSpec, result: Acceptance | Receipt | FromRecords | Average | MaskingKey
+) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
         case MaskingKey():
             return [Payload.from_json("masking_key", result.key.model_dump())]
         case Acceptance():
             return [Payload.from_json("dry_run", {})]
+        case Receipt():
+            return [Payload.from_json("receipt", {})]
         case Update():
             kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"
             adapter = _describe_adapter(kind, spec, result.adapter)
@@ -165,6 +174,8 @@ def build_reply(
     match result:
         case Acceptance():
             return AcceptanceReply(key=result.key)
+        case Receipt():
+            return AcceptanceReply()
         case Update():
             return _build_update_reply(result, publish(spec.manifest.iter_chunks(result.adapter)))
         case EncryptedUpdate():

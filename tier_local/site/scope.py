@@ -46,6 +46,7 @@ _WAIVED_RULES: dict[Purpose | None, Collection[Rule]] = {
     "audit": set(Rule) - {Rule.PLUGINS, Rule.DATASETS},
 }
 """The results of `find_refusals` that do not count. The kill switch is not among them."""
+_WAIVED_FOR_DELIVERY = set(Rule) - {Rule.TASKS, Rule.HOURS}
 
 
 @dataclass
@@ -100,9 +101,10 @@ class Scope:
                 f"the policy's digest is {policy.digest}, but the network approved {approved}",
             )
         uses: list[JobKind] = ["evaluate", "train"] if self.purpose == "personalize" else [self.use]
+        waived = _WAIVED_FOR_DELIVERY if self.use == "deliver" else _WAIVED_RULES[self.purpose]
         for use in uses:
             for each in self._find_refusals(policy, use):
-                if each.rule not in _WAIVED_RULES[self.purpose]:
+                if each.rule not in waived:
                     raise each
         return policy
 
@@ -165,6 +167,8 @@ class Scope:
     def _find_refusals(self, policy: Policy, use: JobKind) -> Iterator[PolicyRefusalError]:
         site, job, grant = self.site, self.request.job, policy.grants.get(self._task_digest)
         yield from find_refusals(policy, self.spec, use, self.clock(), job.destination)
+        if use == "deliver":
+            return
         if site.dataset is None or (grant is not None and grant.dataset != site.dataset):
             yield PolicyRefusalError(Rule.DATASETS, "the task's data set is not the one in its approval")
             return

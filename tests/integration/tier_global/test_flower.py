@@ -187,6 +187,7 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
         "inner_backend": "tests.support.inner_double:InnerDouble",
         "reports_status": False,
         "validates_models": False,
+        "delivers_models": False,
         "allowed_bundles": [installed_bundle()],
         **settings,
     }

@@ -114,10 +114,15 @@ export async function results() {
   const cards = await Promise.all(tasks.map(({ digest }) => call(`tasks/${digest}/comparison`).then(
     (result) => compare(linkTask(tasks, digest), result),
     (error) => (error.status === 404 ? null : Promise.reject(error)))));
+  const models = await Promise.all(tasks.map(({ digest }) => call(`tasks/${digest}/model`).then(
+    (model) => [linkTask(tasks, digest), el("code", model.digest)],
+    (error) => (error.status === 404 ? null : [linkTask(tasks, digest), error.message]))));
+  const arrived = models.some(Boolean) ? [card("Final models that have arrived", body(facts(models.filter(Boolean))),
+    el("div.card-footer", "Compare each digest with the one on the consortium's dashboard."))] : [];
   return {
     title: "Results",
     lead: "Models on this hospital's test records: before training (base), trained here alone, shared by the consortium, and personalized here.",
-    content: cards.some(Boolean) ? cards : note("neutral", "A comparison appears once your operator has personalized a task's final model."),
+    content: [...arrived, ...(cards.some(Boolean) ? cards : [note("neutral", "A comparison appears once your operator has personalized a task's final model.")])],
   };
 }
 

@@ -58,6 +58,7 @@ PayloadKind = Literal[
     "validation",
     "masking_key",
     "dry_run",
+    "receipt",
     "refusal",
     "failure",
     "summary",

@@ -16,7 +16,7 @@ import collegium
 from collegium.cli.output import CommandError
 from collegium.machine.api import jobs
 from collegium.machine.api.store import Scope
-from contracts.digests import file_digest
+from contracts.digests import file_digest, sha256_digest
 from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.exports import run_onnx
@@ -24,15 +24,18 @@ from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import authorize, open_client
-from tests.support.replies import decode_success
+from tests.support.replies import decode_refusal_rule, decode_success
+from tests.support.task_specs import build_final_model, changed
 from tier_local.data.records import RECORD_FILES, count_lines
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.api import API
 from tier_local.hospital.datasets import Registration
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site
+from tier_local.messages import is_failure
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.site.final_models import FINAL_MODELS_FOLDER
 from tier_local.site.policy.approval import build_grant, store_offered_task
 from tier_local.site.policy.egress import LOG_FILE
 
@@ -193,6 +196,41 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
     assert not folder.stat().st_mode & 0o077
 
 
+def test_a_delivered_model_needs_only_approval_and_its_digest(site: Site, task: DraftedTask) -> None:
+    outer = {"name": "momentum", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
+    spec = changed(task.spec, outer_optimiser=outer)
+    digest = sha256_digest(model := build_final_model(spec))
+    assert len(model) > spec.manifest.file_bytes
+    assert decode_refusal_rule(site.deliver(spec, model)) is Rule.TASKS
+    decode_success(site.deliver(task.spec, build_final_model(task.spec)))
+    site.hospital.revoke_task(task.spec.digest)
+    site.hospital.approve_task(spec, build_grant("default", 1, ["train", "evaluate"]))
+    away = (site.home / "records").rename(site.home / "away")
+    decode_success(site.deliver(spec, model))
+    away.rename(site.home / "records")
+    assert is_failure(site.deliver(spec, model[:-4] + bytes(4), digest))
+    assert is_failure(site.deliver(spec, bytes(len(model))))
+    assert digest in str(site.run("final-model", spec.digest))
+    site.run("final-model", task.spec.digest, exit_code=2)
+    site.run("personalize", spec.digest, "--digest", spec.digest, exit_code=2)
+    site.run("personalize", spec.digest, "--digest", digest, "--rounds", 1)
+    pause_site(site.hospital.file)
+    assert decode_refusal_rule(site.deliver(spec, model)) is Rule.KILL_SWITCH
+
+
+@pytest.mark.parametrize("attack", ["file symlink", "folder symlink", "size"])
+def test_a_job_cannot_pass_off_another_file_as_delivered(site: Site, task: DraftedTask, attack: str) -> None:
+    decode_success(site.deliver(task.spec, model := build_final_model(task.spec)))
+    (file,) = (site.home / "state" / FINAL_MODELS_FOLDER).iterdir()
+    if attack == "size":
+        file.write_bytes(2 * model)
+    else:
+        path = file if attack == "file symlink" else file.parent
+        path.symlink_to(path.rename(site.home / "secret"))
+    response = open_client(API, site.hospital.file).get(f"/v1/tasks/{task.spec.digest}/model")
+    assert response.status_code == 409
+
+
 def test_the_api_personalizes_compares_exports_and_recalibrates(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -210,6 +248,11 @@ def test_the_api_personalizes_compares_exports_and_recalibrates(
     test.write_text(test.read_text().replace('"yes"', '"no"'))
     query = {"model_digest": task.spec.initial_adapter_digest, "rounds": 1}
     client.post(f"{path}/personalization", params=query, content=task.initial).raise_for_status()
+    assert client.get(f"{path}/model").status_code == 404
+    decode_success(site.deliver(task.spec, build_final_model(task.spec)))
+    query["model_digest"] = client.get(f"{path}/model").json()["digest"]
+    client.post(f"{path}/personalization", params=query).raise_for_status()
+    assert client.get(f"{path}/comparison").json()["adapter_digests"]["shared"] == query["model_digest"]
     models = client.get(f"{path}/comparison").json()["models"]
     assert (list(models), models["alone"]["auroc"]["value"]) == (
         ["base", "alone", "shared", "personalized"],

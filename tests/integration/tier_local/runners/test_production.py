@@ -38,7 +38,7 @@ from tests.support.federation import (
 from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start, write_records
 from tests.support.plugins import make_script_wheel
-from tests.support.task_specs import changed
+from tests.support.task_specs import build_final_model, changed
 from tier_local.data.records import TEST_FILE, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
@@ -56,10 +56,14 @@ from tier_local.provisioning.provision import (
     read_request,
     sign_request,
 )
+from tier_local.runners import commands
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, get_running_pid, serve
+from tier_local.runners.production import connect
+from tier_local.site.final_models import iter_final_model
 from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.site.policy.schema import read_policy
+from tier_local.site.settings import SiteFile
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.slow
@@ -234,6 +238,23 @@ def test_deployed_validation_sums_the_hospitals_test_records(
     examples = kind.encode(read_records(test, spec.data)).examples
     losses = Learner(kind, spec, 1).evaluate_per_example({"new": load_file(file)}, examples, lambda *_: None)
     assert found.overall.metrics["loss_nats"].value == pytest.approx(losses["new"].mean(), abs=0.01)
+
+
+def test_delivery_shares_its_standing_job_with_validation(federation: Federation, tmp_path: Path) -> None:
+    spec, network = federation.world.spec, Network.read(federation.network_file("deployed.json"))
+    (file := tmp_path / "final").write_bytes(build_final_model(spec))
+    assert not commands.deliver(network, *commands.describe_job("deliver", spec, file), tmp_path, SITES)
+    for site in SITES:
+        state = SiteFile.load(federation.kits[site].site_files_folder, site).state_folder
+        assert b"".join(iter_final_model(state, spec)) == file.read_bytes()
+
+    def list_jobs() -> set[str]:
+        with connect(network, time.time() + 60) as (session, _):
+            return {each["job_id"] for each in session.list_jobs()}
+
+    before = list_jobs()
+    commands.validate(network, *commands.describe_job("validate", spec, file), tmp_path)
+    assert list_jobs() <= before
 
 
 def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulator(

@@ -23,6 +23,7 @@ from tier_local.runners import commands
 from tier_local.runners.hospital_checks import _check_records
 from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
+from tier_local.site.policy.schema import KILL_SWITCH_FILE
 from tier_local.tasks.check import check_data
 
 ROWS = make_table(400)
@@ -145,6 +146,18 @@ def test_a_hospital_is_named_only_if_that_exposes_no_other(tmp_path: Path) -> No
     network.permit("hospital-1", grants={})
     report = network.validate(network.initial)
     assert (report.statistics.sites, report.cohort.sites, report.absent_sites) == (2, 2, {"refused": 1})
+
+
+def test_delivery_is_left_open_for_a_paused_hospital_but_not_without_approval(tmp_path: Path) -> None:
+    network = SimulatedNetwork(tmp_path, [ROWS[:20]] * 3)
+    network.permit("hospital-1", grants={})
+    (switch := network.hospitals["hospital-2"].policy_file.with_name(KILL_SWITCH_FILE)).touch()
+    job = commands.describe_job("deliver", network.spec, network.initial)
+    arguments = Network.read(network.file), *job, tmp_path / "out"
+    assert commands.deliver(*arguments, network.hospitals) == {"hospital-2"}
+    switch.unlink()
+    assert not commands.deliver(*arguments, {"hospital-2"})
+    assert [len(network.list_egress(name, "receipt")) for name in network.hospitals] == [0, 1, 1]
 
 
 def test_a_repeat_releases_nothing_until_the_absent_hospital_is_back(tmp_path: Path) -> None:

@@ -27,7 +27,8 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     chain = SimpleNamespace(read=lambda *_: len(tasks), task=lambda number: tasks[number - 1])
     clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
     validate = Mock(side_effect=[InnerJobError("no hospital is connected"), None, None, None])
-    scheduler = validation.ValidationScheduler("node", lambda: chain, validate, clock)
+    steps = {"validate": validate, "deliver": (delivered := []).append}
+    scheduler = validation.TaskEndScheduler("node", lambda: chain, steps, clock)
     scheduler.run_once()
     tasks[2].is_over = True
     scheduler.run_once()
@@ -35,6 +36,28 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     scheduler.run_once()
     scheduler.run_once()
     assert [each.args[0] for each in validate.call_args_list] == [1, 2, 3, 1]
+    assert delivered == [1, 2, 3]
+
+
+def test_delivery_precedes_validation_and_is_repeated_only_for_a_hospital_that_is_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sites = [SimpleNamespace(name="on", problem=None), SimpleNamespace(name="off", problem="not_connected")]
+    backend = Mock(status=lambda: Mock(sites=sites), deliver=Mock(side_effect=[{"off"}, set()]))
+    backend.validate.side_effect = InnerJobError("no budget")
+    (task := build_task()).terms = Mock(committing_s=1)
+    for name in ("connect_hub", "verify_model", "Job", "RoundFiles"):
+        monkeypatch.setattr(validation, name, Mock())
+    monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: task))
+    arguments = Mock(state_folder=tmp_path, address="node"), backend, 1
+    with pytest.raises(InnerJobError):
+        validation.report_validation(*arguments, str)
+    with pytest.raises(InnerJobError):
+        validation.deliver_model(*arguments, "token")
+    sites[1].problem = None
+    for _ in range(2):
+        validation.deliver_model(*arguments, "token")
+    assert [each.args[-1] for each in backend.deliver.call_args_list] == [{"on", "off"}, {"off"}]
 
 
 @pytest.mark.parametrize(("is_private", "min_sites"), [(False, 3), (True, 4)])
@@ -52,7 +75,7 @@ def test_a_report_survives_the_hubs_outage_and_a_failed_repeat(
     monkeypatch.setattr(validation.RoundFiles, "spec", lambda *_: Mock(privacy=is_private))
     monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: task))
     monkeypatch.setattr(validation, "Client", Mock(return_value=nullcontext(hub)))
-    arguments = Mock(state_folder=tmp_path), backend, 1, str
+    arguments = Mock(state_folder=tmp_path, delivers_models=False), backend, 1, str
     with pytest.raises(ConnectionError):
         validation.report_validation(*arguments)
     with pytest.raises(InnerJobError):
