@@ -37,7 +37,7 @@ class Provenance(BaseModel):
 
     records_digest: Digest
     data: Data
-    names_patients: bool
+    has_patient_column: bool
     check: DatasetCheck
 
 
@@ -77,7 +77,7 @@ def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance 
         provenance: None if the hospital wrote the files itself.
     """
     if provenance is not None:
-        if spec.privacy and spec.privacy.unit == "patient" and not provenance.names_patients:
+        if spec.privacy and spec.privacy.unit == "patient" and not provenance.has_patient_column:
             return ["the task protects patients, but the records name none"]
         if provenance.data == spec.data:
             return []

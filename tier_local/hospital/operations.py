@@ -848,7 +848,7 @@ class Hospital:
         )
         digest = hash_record_lines(files)
         provenance = Provenance(
-            records_digest=digest, data=spec.data, names_patients=bool(hashes), check=check
+            records_digest=digest, data=spec.data, has_patient_column=bool(hashes), check=check
         )
         with dataset.registering(
             spec, digest, choices, lambda other: find_misfits(other, chain(*files.values()), provenance)
