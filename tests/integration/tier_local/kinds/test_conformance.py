@@ -80,7 +80,10 @@ def check_validation(task: collegium.Task, rows: kind_data.Rows, folder: Path) -
     exact = run.evaluate(rows, columns=task.columns, intervals=False).models["federated"]
     shared = found.keys() & exact.keys()
     assert shared - {"loss_nats"} or task.spec.data.kind == "text"
-    for name in shared - {"chrf"}:
+    # An untrained model's risks are extreme or nearly equal, so bins only approximate these ratios.
+    for name in (ratios := shared & {"oe_ratio", "calibration_slope"}):
+        assert found[name].low <= exact[name].value <= found[name].high, name
+    for name in shared - ratios - {"chrf"}:
         assert found[name].value == pytest.approx(exact[name].value, rel=0.02, abs=0.05), name
 
 
