@@ -170,7 +170,7 @@ def test_existing_resources_are_found() -> None:
         response = rig().admin.get(
             path.format(**{name: KNOWN[name] for name in names}), headers=make_headers(ADMIN)
         )
-        # The known digest is an initial adapter's, and no network has reported a policy.
+        # The known digest is an initial adapter's, and no network has reported a policy or a validation.
         absent = (
             "get_action",
             "get_action_spec",
@@ -178,6 +178,8 @@ def test_existing_resources_are_found() -> None:
             "get_model",
             "get_model_card",
             "get_template_spec",
+            "get_validation",
+            "get_study_report",
         )
         expected = 404 if operation in absent else 200
         assert response.status_code == expected, operation
