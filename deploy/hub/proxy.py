@@ -53,7 +53,7 @@ class ProxySettings:
     user: str = "root"
     """The user of nginx's worker processes, if root starts it."""
     chain_directive: str = "return 404"
-    """What nginx does with requests for the built-in chain."""
+    """The handling of requests for the built-in chain in nginx."""
 
     @classmethod
     def from_settings(cls, settings: Settings) -> "ProxySettings":
