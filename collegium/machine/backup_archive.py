@@ -28,7 +28,7 @@ from collegium.machine.errors import ConflictError
 from collegium.system.api_settings import API_FOLDER, DATABASE_FILE, ApiSettings
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer
 from collegium.system.settings_file import Machine
-from contracts.api.status import UnixSeconds
+from contracts.api.lifecycle import UnixSeconds
 from contracts.versions import Version, parse_series
 
 RESTORE_MARKER = "restore-in-progress"

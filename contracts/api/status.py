@@ -8,10 +8,10 @@ from typing import Annotated, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, StrictBool, TypeAdapter, model_validator
 
 from contracts.api.base import Name, NonNegativeInt, StrictInteger
+from contracts.api.lifecycle import MAX_SITES, MAX_TASKS, NetworkTask, UnixSeconds
 from contracts.digests import Digest
 from contracts.versions import Version
 
-MAX_SITES = 100
 MAX_SUMMARY_TASKS = 50
 MAX_JOBS = 50
 HEARTBEATS_FILE = "sites.json"
@@ -32,8 +32,6 @@ EgressKind = Literal["update", "metrics", "scores", "refusal", "failure"]
 ReportedUnit = Literal["record", "patient", "hospital"]
 """Units of privacy, from the weakest to the strongest."""
 
-UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
-"""A Unix time small enough to be formatted as a date."""
 Epsilon = Annotated[float, Field(strict=True, ge=0, le=1e7)]
 Delta = Annotated[float, Field(strict=True, gt=0, lt=1, examples=[1e-6])]
 
@@ -145,11 +143,12 @@ class JobProgress(_StatusModel):
 
 
 class NetworkStatus(_StatusModel):
-    """All sites and running jobs, and the earliest expiry among the server, node and CA certificates."""
+    """All sites, tasks and running jobs, and the earliest expiry of the server, node and CA certificates."""
 
     sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MAX_SITES)]
     certificate_expires_unix_s: UnixSeconds | None = None
     jobs: Annotated[tuple[JobProgress, ...], Field(max_length=MAX_JOBS)] = ()
+    tasks: Annotated[tuple[NetworkTask, ...], Field(max_length=MAX_TASKS)] = ()
     version: Version | None = None
 
     @model_validator(mode="after")

@@ -10,10 +10,10 @@ import pytest
 
 from collegium.client.api import Client
 from collegium.client.errors import HubUnavailableError
+from contracts.api.lifecycle import MAX_SITES
 from contracts.api.status import (
     HEARTBEATS,
     HEARTBEATS_FILE,
-    MAX_SITES,
     MAX_SUMMARY_TASKS,
     EgressSummary,
     NetworkStatus,

@@ -1,0 +1,113 @@
+"""A task's life cycle, as a hospital's API, its node's API and the hub all show it.
+
+A hospital reports its `Participation` to its node, which reports a `NetworkTask` to the hub. The rounds and
+the task's end are facts of the chain, which every party adds with `derive_state`. Reports hold only codes,
+names and times, and are for display: no party trusts them.
+"""
+
+from typing import Annotated, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from contracts.api.base import Name, NonNegativeInt, StrictInteger
+from contracts.digests import Digest
+
+MAX_SITES = 100
+MAX_TASKS = 32
+"""The tasks that a node offers and reports at once."""
+MAX_WAITS = 200
+
+UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
+"""A Unix time small enough to be formatted as a date."""
+
+Decision = Literal["offered", "approved", "refused", "ready"]
+"""The states that a hospital reports. `ready` is `approved` with nothing left to do."""
+TaskState = Literal[Decision, "in_round", "finished"]
+Party = Literal["hospital", "network", "hub", "chain", "council"]
+WaitCause = Literal[
+    "decision",
+    "approval_expired",
+    "plugin_not_approved",
+    "no_records",
+    "model_missing",
+    "policy_refused",
+    "failed",
+    "paused",
+    "too_few_hospitals",
+    "too_few_networks",
+    "not_connected",
+    "working",
+]
+
+_CAUSES: dict[WaitCause, str] = {
+    "decision": "has not decided yet",
+    "approval_expired": "must renew its approval",
+    "plugin_not_approved": "has not approved the task's plugin",
+    "no_records": "has not registered records for the task",
+    "model_missing": "has not fetched the base model",
+    "policy_refused": "has a policy that forbids the work",
+    "failed": "failed in its last attempt",
+    "paused": "has paused the work",
+    "too_few_hospitals": "has too few hospitals that are ready",
+    "too_few_networks": "has too few networks that take part",
+    "not_connected": "cannot be reached",
+    "working": "is working",
+}
+
+
+class LifecycleModel(BaseModel):
+    """An immutable report without unknown fields."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+
+class Wait(LifecycleModel):
+    """For whom a task waits, why and since when. `name` is that of a hospital or a network."""
+
+    party: Party
+    name: Name | None = None
+    cause: WaitCause
+    since_unix_s: UnixSeconds
+
+    def describe(self) -> str:
+        """Return the party and the cause in English, such as "hospital va has not decided yet"."""
+        who = f"{self.party} {self.name}" if self.name else f"the {self.party}"
+        return f"{who} {_CAUSES[self.cause]}"
+
+
+class Participation(LifecycleModel):
+    """A hospital's part in a task since `since_unix_s`. `obstacle` is why it cannot work on the task now."""
+
+    decision: Decision
+    obstacle: WaitCause | None = None
+    since_unix_s: UnixSeconds
+
+
+class NetworkTask(LifecycleModel):
+    """A network's part in a task, and that of each of its hospitals, by name.
+
+    `task` is null while the spec is a template, for which the hospitals are only asked for counts. The
+    network's `decision` is `approved` once its operator has approved, and `ready` once the node has signed.
+    `waits` are those within the network.
+    """
+
+    spec_digest: Digest
+    task: NonNegativeInt | None
+    decision: Decision
+    hospitals: Annotated[dict[Name, Participation], Field(max_length=MAX_SITES)]
+    waits: Annotated[tuple[Wait, ...], Field(max_length=MAX_WAITS)] = ()
+
+
+def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> TaskState:
+    """Return a task's state at a hospital.
+
+    Args:
+        decision: What the hospital reported.
+        is_in_round: Whether its network has signed, and the task has had its first round.
+        is_over: Whether the task has ended. A refusal stays visible.
+    """
+    if decision == "refused":
+        return decision
+    if is_over:
+        return "finished"
+    return "in_round" if decision == "ready" and is_in_round else decision
