@@ -6,6 +6,8 @@ proposal therefore improves the aggregate. The ``network`` table may set:
 * ``name``
 * ``seconds``: the duration of a job
 * ``state_folder``: where each job appends a line to ``node.toml.jobs``, so that tests can count jobs
+
+The jobs of task N hang while that folder has a file `hang-N`.
 """
 
 import json
@@ -66,6 +68,8 @@ class InnerDouble(InnerBackend):
         with (state_folder / f"{self._file.name}.jobs").open("a") as jobs:
             jobs.write(json.dumps({"job": kind, "pid": os.getpid(), "out": str(out)}) + "\n")
         time.sleep(self._network.get("seconds", 0.0))
+        while (state_folder / f"hang-{job.purpose.partition('-')[0]}").exists():
+            time.sleep(0.1)
         return job.spec
 
 

@@ -20,7 +20,7 @@ class Mailbox(Protocol):
     """Asynchronous transport to the nodes.
 
     A *connection* is a number (Flower's node ID) that a node gets anew whenever it starts. Each node
-    processes its messages one at a time, in the order in which they were sent.
+    processes this mailbox's messages one at a time, in the order in which they were sent.
     """
 
     def connected(self) -> Mapping[int, str]:

@@ -1,15 +1,17 @@
 """The SuperLink's message state, hardened so that a node cannot abort the hub's uploads.
 
-Replaces: three methods of ``flwr.server.superlink.linkstate.InMemoryLinkState``.
+Replaces: four methods of ``flwr.server.superlink.linkstate.InMemoryLinkState``.
 
 Why: Flower identifies a message by its ID regardless of the sender, and aborts an upload when the same ID is
 announced again. It accepts chunks without a session ID into another sender's session, and never cleans up the
-sessions of rejected messages. It also takes two locks in an inconsistent order.
+sessions of rejected messages. It also takes two locks in an inconsistent order. And it keeps waiting for the
+replies to messages that a node lost in a restart, unless their sender polls while the node is offline.
 
 Tests: ``tests/unit/tier_global/flower_patches/test_link_state.py``.
 """
 
-from flwr.app import Message
+from flwr.app import Error, Message
+from flwr.common.constant import ErrorCode
 from flwr.proto.message_pb2 import ObjectTree
 from flwr.server.superlink.linkstate import InMemoryLinkState
 
@@ -57,6 +59,26 @@ class HardenedLinkState(InMemoryLinkState):
             if message.metadata.message_id in self.message_ins_store:
                 return None
             return super().store_message_res(message)
+
+    @patch(InMemoryLinkState, "activate_node", "e7226c30317e").override
+    def activate_node(self, node_id: int, heartbeat_interval: float) -> bool:
+        """Mark a node as online, and return whether Flower allowed that.
+
+        Unlike Flower's method, this replies with an error to the messages that the node took before it
+        restarted.
+        """
+        with self.lock:
+            if not super().activate_node(node_id, heartbeat_interval):
+                return False
+            for request in list(self.message_ins_store.values()):
+                sent = request.metadata
+                has_reply = sent.message_id in self.message_ins_id_to_message_res_id
+                if sent.dst_node_id == node_id and sent.delivered_at and not has_reply:
+                    reply = Message(Error(ErrorCode.NODE_UNAVAILABLE, "the node restarted"), reply_to=request)
+                    reply.metadata.__dict__["_message_id"] = reply.object_id
+                    if self.store_message_res(reply) is not None:
+                        self._store_generated_message(reply)
+            return True
 
     @patch(InMemoryLinkState, "store_object", "b349ba10e880").override
     def store_object(self, run_id: int, session_id: str, object_id: str, object_content: bytes) -> bool:

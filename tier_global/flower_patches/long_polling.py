@@ -28,7 +28,6 @@ from collegium.system.patching import patch
 MAX_WAIT_S = 25
 """The longest hold. Flower's clients time out after 30 seconds, and then ask again."""
 ACQUIRE_TASK_PATH = "/v1/runtime/acquire-task"
-RUNTIME_PUSH_OBJECT_PATH = "/v1/runtime/push-object"
 _PREFERENCE = re.compile(rb"wait=(\d{1,4})")
 _SERVER_TICK_S = 1.0
 

@@ -33,11 +33,12 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
-from tier_global.flower_patches.long_polling import ACQUIRE_TASK_PATH, RUNTIME_PUSH_OBJECT_PATH, LongPolls
+from tier_global.flower_patches.long_polling import ACQUIRE_TASK_PATH, LongPolls
 from tier_global.flower_patches.object_store import HardenedObjectStore
 
 _NODE_PUSH_PATH = "/v1/fleet/push-messages"
 _HUB_PUSH_PATH = "/v1/runtime/push-messages"
+_HUB_PUSH_OBJECT_PATH = "/v1/runtime/push-object"
 _NODE_PULL_PATH = "/v1/fleet/pull-messages"
 _HUB_PULL_PATH = "/v1/runtime/pull-messages"
 _START_RUN_PATH = "/v1/control/start-run"
@@ -144,7 +145,7 @@ class LongPollMiddleware:
             self._polls.notify(ACQUIRE_TASK_PATH)
         elif path == _NODE_PUSH_PATH:
             self._polls.notify(_HUB_PULL_PATH)
-        elif path == RUNTIME_PUSH_OBJECT_PATH:
+        elif path == _HUB_PUSH_OBJECT_PATH:
             self._polls.notify(*_list_recipients(scope))
 
 

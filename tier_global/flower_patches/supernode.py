@@ -1,25 +1,28 @@
-"""Runs Flower's SuperNode with long polling, the node's trusted CAs and a reliable exit.
+"""Runs Flower's SuperNode with concurrent runs, long polling, the node's trusted CAs and a reliable exit.
 
-Replaces: the ``flower-supernode`` command, by wrapping ``flwr.supernode.cli.flower_supernode``. For long
-polling, also ``fleet_http_connection.FleetHttpClient``, ``main.create_app``, and the names ``time`` and
-``_pull_and_store_message`` in ``start_client_internal``.
+Replaces: the ``flower-supernode`` command, by wrapping ``flwr.supernode.cli.flower_supernode``. Also
+``fleet_http_connection.FleetHttpClient``, ``main.create_app``, and the two steps of the main loop in
+``start_client_internal``: ``_pull_and_store_message`` and ``_push_messages``.
 
-Why: Flower uses its own CA bundle instead of the one that all other clients on the node trust. And when the
-hub sends something unexpected, ``flower_supernode`` returns while its runtime API keeps the process alive,
-so the supervisor would never restart it. Its main loop sleeps for three seconds when there is no message,
-and for half a second when there is no reply yet.
+Why: Flower's main loop takes no message until it has sent the previous one's reply, so one task's job would
+block all other tasks. It also sleeps between polls. Flower uses its own CA bundle instead of the one that all
+other clients on the node trust. And when the hub sends something unexpected, ``flower_supernode`` returns
+while its runtime API keeps the process alive, so the supervisor would never restart it.
 
-Tests: ``tests/integration/tier_global/test_flower.py`` (start and restart of the daemon).
+Tests: ``tests/integration/tier_global/test_flower.py``.
 """
 
 import os
 import ssl
 import sys
-import threading
 import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
+from flwr.supercore.run import RunNotRunningException
 from flwr.supernode import fleet_http_connection, start_client_internal
 from flwr.supernode import main as runtime_api
 from flwr.supernode.cli import flower_supernode
@@ -31,12 +34,12 @@ from collegium.system.patching import patch, stands_in_for
 from tier_global.flower_patches.long_polling import (
     ACQUIRE_TASK_PATH,
     MAX_WAIT_S,
-    RUNTIME_PUSH_OBJECT_PATH,
     LongPolls,
     patch_uvicorn,
     set_wait,
 )
-from tier_global.flower_patches.node_state import patch_node_state
+from tier_global.flower_patches.node_state import SuperNodeState, patch_node_state
+from tier_global.flower_patches.run_queues import RunQueues
 
 _MIN_POLL_INTERVAL_S = 0.25
 """Limits the request rate if the hub does not hold empty polls."""
@@ -52,7 +55,9 @@ def run_patched_supernode() -> NoReturn:
     if not {"--insecure", "--root-certificates"} & set(sys.argv):
         ca_file = ca_bundle_path() or ssl.get_default_verify_paths().cafile
         sys.argv += ["--root-certificates", ca_file] if ca_file else []
-    _enable_long_polling()
+    polls = LongPolls()
+    _enable_long_polling(polls)
+    _handle_runs_concurrently(partial(polls.notify, ACQUIRE_TASK_PATH))
     patch_node_state()
     flower_supernode()
     os._exit(1)
@@ -64,22 +69,9 @@ class _LongPollingFleetClient(FleetHttpClient):
         set_wait(self, MAX_WAIT_S)
 
 
-def _enable_long_polling() -> None:
-    """Pass each message from the hub to the message handler, and its reply back, without sleeping."""
-    polls, chunk_pushed = LongPolls(), threading.Event()
-    pull_message, create_app = start_client_internal._pull_and_store_message, runtime_api.create_app
-
-    def wait_for_message(**arguments: Any) -> int:
-        while True:
-            next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
-            if (run_id := pull_message(**arguments)) is not None:
-                polls.notify(ACQUIRE_TASK_PATH)
-                return run_id
-            time.sleep(max(0.0, next_poll_s - time.monotonic()))
-
-    def wait_for_reply_chunk(timeout_s: float) -> None:
-        chunk_pushed.wait(timeout_s)
-        chunk_pushed.clear()
+def _enable_long_polling(polls: LongPolls) -> None:
+    """Hold the polls of the SuperNode at the hub, and those of the message handler at the SuperNode."""
+    create_app = runtime_api.create_app
 
     def create_long_polling_app(**arguments: Any) -> ASGIApp:
         flower_app = create_app(**arguments)
@@ -87,15 +79,56 @@ def _enable_long_polling() -> None:
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
             if scope.get("path") == ACQUIRE_TASK_PATH:
                 await polls.serve(ACQUIRE_TASK_PATH, flower_app, scope, receive, send)
-                return
-            await flower_app(scope, receive, send)
-            if scope.get("path") == RUNTIME_PUSH_OBJECT_PATH:
-                chunk_pushed.set()
+            else:
+                await flower_app(scope, receive, send)
 
         return app
 
     patch_uvicorn(polls)
     patch(fleet_http_connection, "FleetHttpClient", "5d521742bbae").replace(_LongPollingFleetClient)
     patch(runtime_api, "create_app", "df371c8c1eaf").replace(create_long_polling_app)
-    patch(start_client_internal, "_pull_and_store_message", "28c84c729fc1").replace(wait_for_message)
-    patch(start_client_internal, "time", "0f921ab14b61").replace(SimpleNamespace(sleep=wait_for_reply_chunk))
+
+
+def _handle_runs_concurrently(wake_handler: Callable[[], None]) -> None:
+    """Make the main loop only receive and queue messages. Its two original steps run in `RunQueues`."""
+    store_message = start_client_internal._pull_and_store_message
+    push_replies = start_client_internal._push_messages
+    queues = RunQueues()
+    received: list[tuple[int, Callable[[], int | None]]] = []
+
+    def receive_message(receive: Callable[[], Any], **arguments: Any) -> int:
+        message, tree = _poll(receive)
+        run_id: int = message.metadata.run_id
+        received.append((run_id, partial(store_message, receive=lambda: (message, tree), **arguments)))
+        return run_id
+
+    def queue_message(state: SuperNodeState, **arguments: Any) -> None:
+        run_id, store = received.pop()
+        # Flower's function would send the replies of all runs, even incomplete ones.
+        run_state: Any = SimpleNamespace(
+            get_messages_legacy=partial(state.get_messages_legacy, run_ids=[run_id]),
+            get_message_processing_duration=state.get_message_processing_duration,
+            delete_messages=state.delete_messages,
+        )
+
+        def handle() -> None:
+            try:
+                if store() is not None and state.await_reply(run_id, wake_handler):
+                    push_replies(state=run_state, **arguments)
+            finally:
+                state.discard_messages(run_id)
+
+        queues.submit(run_id, handle)
+
+    patch(start_client_internal, "_pull_and_store_message", "28c84c729fc1").replace(receive_message)
+    patch(start_client_internal, "_push_messages", "d5a473bd40a8").replace(queue_message)
+
+
+def _poll(receive: Callable[[], Any]) -> Any:
+    """Ask the hub until it has a message."""
+    while True:
+        next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
+        with suppress(RunNotRunningException):
+            if (message := receive()) is not None:
+                return message
+        time.sleep(max(0.0, next_poll_s - time.monotonic()))

@@ -6,7 +6,8 @@ Replaces: the ``flower-superexec`` command, using ``RuntimeHttpClient``, its int
 Why: Flower revokes a claimed task that sends no heartbeat within 30 seconds. On a busy machine a new Python
 process needs longer than that to start, and would be restarted forever. A fork has everything imported and
 starts within milliseconds, and no task is claimed before this process is ready. In addition, only the fork
-reads untrusted data, and it enters a sandbox first (``collegium.system.sandbox``).
+reads untrusted data, and it enters a sandbox first (``collegium.system.sandbox``). A fork that dies is
+reported at once; Flower would wait a minute for its heartbeat.
 
 Tests: ``tests/integration/tier_global/test_flower.py``, ``tests/faults/test_busy_machine.py``.
 """
@@ -18,12 +19,13 @@ import os
 import signal
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from multiprocessing.process import BaseProcess
 
 import httpx
-from flwr.proto.runtime_pb2 import AcquireTaskRequest
+from flwr.common.constant import SubStatus
+from flwr.proto.runtime_pb2 import AcquireTaskRequest, PushTaskOutputRequest
 from flwr.supercore.constant import TaskType
 from flwr.supercore.heartbeat import HeartbeatSender, make_task_heartbeat_fn_http
 from flwr.supercore.interceptors import (
@@ -31,7 +33,7 @@ from flwr.supercore.interceptors import (
     RuntimeVersionHttpInterceptor,
     SuperExecAuthHttpInterceptor,
 )
-from flwr.supercore.retry import make_simple_http_retry_invoker
+from flwr.supercore.retry import RetryInvoker, make_simple_http_retry_invoker
 from flwr.supercore.runtime import RuntimeHttpClient
 
 from collegium.http.proxies import build_no_proxy_env
@@ -88,7 +90,24 @@ class FlowerApi:
             token: The token of the claimed task.
             component: The name of the Flower component that this process stands in for.
         """
-        with RuntimeHttpClient.from_server_address(
+        with self._connect(token, component, make_simple_http_retry_invoker()) as client:
+            heartbeat = HeartbeatSender(make_task_heartbeat_fn_http(client))
+            heartbeat.start()
+            yield client
+            heartbeat.stop()
+
+    def fail_task(self, token: str) -> None:
+        """Tell Flower that a task's process has died.
+
+        Errors are ignored: then the task is over already, or Flower ends it when its heartbeats are missing.
+        """
+        with suppress(httpx.HTTPError), self._connect(token, "SuperExec", None) as client:
+            client.PushTaskOutput(
+                PushTaskOutputRequest(sub_status=SubStatus.FAILED, details="the task's process died")
+            )
+
+    def _connect(self, token: str, component: str, retry_invoker: RetryInvoker | None) -> RuntimeHttpClient:
+        return RuntimeHttpClient.from_server_address(
             self.address,
             insecure=self.root_certificates is None,
             root_certificates=self.root_certificates,
@@ -96,12 +115,8 @@ class FlowerApi:
                 RuntimeVersionHttpInterceptor(component_name=component),
                 RuntimeTokenHttpInterceptor(token),
             ],
-            retry_invoker=make_simple_http_retry_invoker(),
-        ) as client:
-            heartbeat = HeartbeatSender(make_task_heartbeat_fn_http(client))
-            heartbeat.start()
-            yield client
-            heartbeat.stop()
+            retry_invoker=retry_invoker,
+        )
 
 
 @dataclass(frozen=True)
@@ -117,37 +132,36 @@ class TaskHandler:
 
 @stands_in_for("flwr.supercore.superexec.run_superexec", "6b4855d76940")
 def run_tasks(
-    api: RuntimeHttpClient, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
+    api: FlowerApi, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:
     """Wait for Flower's tasks (runs or messages to process), and execute each in a sandboxed child process.
 
-    Returns, without waiting for the other children, when ``should_continue`` is false or a signal has killed
-    a child. That child's task may never be completed, so a SuperNode must then be restarted.
+    A child that is killed or fails ends only its own task.
 
     Args:
-        api: A client from ``FlowerApi.executor_client``.
+        api: The daemon's runtime API.
         handler: What to claim and how to run it.
-        should_continue: Checked before every long poll; False ends the loop.
+        should_continue: Checked before every long poll. If False, this returns without waiting for children.
     """
     # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
     gc.freeze()
     forks = multiprocessing.get_context("fork")
-    running: list[BaseProcess] = []
-    while should_continue():
-        ended = [process for process in running if process.exitcode is not None]
-        running = [process for process in running if process not in ended]
-        for process in ended:
-            if process.exitcode is not None and process.exitcode < 0:
-                log.warning("a task's process was killed by signal %s", signal.Signals(-process.exitcode))
-                return
-        set_wait(api, _BUSY_WAIT_S if running else MAX_WAIT_S)
-        next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
-        token = _acquire_task(api, handler.task_types)
-        if token is not None:
-            running.append(forks.Process(target=_run_in_fork, args=(handler, os.getpid(), token)))
-            running[-1].start()
-        else:
-            time.sleep(max(0.0, next_poll_s - time.monotonic()))
+    running: dict[BaseProcess, str] = {}
+    with api.executor_client() as client:
+        while should_continue():
+            for ended in [process for process in running if process.exitcode is not None]:
+                ended_token = running.pop(ended)
+                if ended.exitcode != 0:
+                    log.warning("a task's process ended with code %s", ended.exitcode)
+                    api.fail_task(ended_token)
+            set_wait(client, _BUSY_WAIT_S if running else MAX_WAIT_S)
+            next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
+            if (token := _acquire_task(client, handler.task_types)) is not None:
+                process = forks.Process(target=_run_in_fork, args=(handler, os.getpid(), token))
+                process.start()
+                running[process] = token
+            else:
+                time.sleep(max(0.0, next_poll_s - time.monotonic()))
 
 
 def _run_in_fork(handler: TaskHandler, supervisor: int, token: str) -> None:

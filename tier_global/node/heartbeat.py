@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import atomic_write, read_untrusted_file
+from collegium.system.files import atomic_write, locked_folder, read_untrusted_file
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE, SiteHeartbeat
 
 HEARTBEAT_FOLDER = "sites"
@@ -31,8 +31,10 @@ def save_heartbeats(out: Path, folder: Path) -> None:
     try:
         for heartbeat in HEARTBEATS.validate_json(read_untrusted_file(out / HEARTBEATS_FILE)):
             folder.mkdir(mode=0o700, exist_ok=True)
-            merged = heartbeat.merge(load_heartbeat(folder, heartbeat.name))
-            atomic_write(folder / f"{heartbeat.name}.json", merged.model_dump_json().encode())
+            # The jobs of several tasks can end at once.
+            with locked_folder(folder):
+                merged = heartbeat.merge(load_heartbeat(folder, heartbeat.name))
+                atomic_write(folder / f"{heartbeat.name}.json", merged.model_dump_json().encode())
     except FileNotFoundError:
         pass
     except (OSError, ValidationError) as error:

@@ -38,7 +38,7 @@ from tier_global.node.inner import InnerProcess
 from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_global.rounds.checks import NodeChecks
+from tier_global.rounds.checks import HOLD_S, NodeChecks
 from tier_global.rounds.exchange import (
     AttestReply,
     AttestRequest,
@@ -223,10 +223,11 @@ class Node:
     def _stage_context(
         self, request: WorkRequest, view: RoundView, folder: RoundFolder
     ) -> Iterator[_StageContext]:
-        """Lock the stage against other processes, and load the round's spec and verified parent."""
+        """Lock the task against other processes, and load the round's spec and verified parent."""
         stage, spec_digest = Stage(request.stage), self._checks.approved_spec_digest(request.task)
         deadline_unix_s = self._checks.work_deadline_unix_s(view)
-        with folder.stage_lock(stage, deadline_unix_s, self.clock):
+        # Every restart of the coordinator repeats the request, and the waiting ones must not pile up.
+        with folder.task_lock(min(deadline_unix_s, self.clock.now_unix_s() + HOLD_S), self.clock):
             folder.files.remove_partial()
             folder.adopt(spec_digest)
             spec = folder.files.spec(spec_digest)

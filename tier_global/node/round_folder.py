@@ -1,4 +1,4 @@
-"""A node's working folder for one round: files by digest, inner job output, and stage locks.
+"""A node's working folder for one round: files by digest, inner job output, and its task's lock.
 
 A task has one open round at a time, so the folders of its earlier rounds are deleted when work on a new round
 begins. `delete_settled_rounds` covers a task that has ended, or gives the node no more work.
@@ -23,6 +23,7 @@ from tier_global.rounds.stages import Stage
 _LOCK_POLL_S = 0.2
 _FILES = "files"
 _ROUNDS = "rounds"
+_LOCKS = "locks"
 
 log = logging.getLogger("collegium.node")
 
@@ -70,6 +71,7 @@ class RoundFolder:
         on_transfer: Callable[[Traffic], None] = lambda _: None,
     ) -> None:
         self._rounds = state_folder / _ROUNDS
+        self._lock_file = state_folder / _LOCKS / str(task)
         self._task = task
         self._round = round_number
         self.path = self._rounds / f"{task}-{round_number}"
@@ -111,22 +113,23 @@ class RoundFolder:
             shutil.rmtree(folder, ignore_errors=True)
 
     @contextmanager
-    def stage_lock(self, stage: Stage, deadline_unix_s: float, clock: Clock) -> Iterator[None]:
-        """Wait for and hold an exclusive file lock, so that only one process works on this step of the round.
+    def task_lock(self, deadline_unix_s: float, clock: Clock) -> Iterator[None]:
+        """Wait for and hold an exclusive file lock, so that only one process works on the round's task.
 
-        The operating system releases the lock when its holder dies.
+        The lock covers all of the task's rounds, because work on one deletes the folders of earlier ones. The
+        operating system releases it when its holder dies.
 
         Args:
-            stage: The stage to lock.
             deadline_unix_s: When to stop waiting for the lock.
             clock: Time source.
 
         Raises:
             NodeRefusalError: Another process still held the lock at the deadline (code ``busy``).
         """
-        with (self.path / f"{stage}.lock").open("a") as file:
+        self._lock_file.parent.mkdir(exist_ok=True)
+        with self._lock_file.open("a") as file:
             while not try_lock(file):
                 if clock.now_unix_s() >= deadline_unix_s:
-                    raise NodeRefusalError("busy", "the same work is still running from an earlier request")
+                    raise NodeRefusalError("busy", "the node is still working on an earlier request")
                 clock.sleep(_LOCK_POLL_S)
             yield

@@ -12,10 +12,10 @@ from tier_global.rounds.exchange import Request
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 HOLD_S = 20.0
-"""How long a node holds a request that arrives one phase early.
+"""How long a node holds a request that arrives one phase early, or while it is busy with the same task.
 
 The coordinator sends some requests early so that the node replies as soon as the phase begins. The limit is
-short because the node handles no other request meanwhile.
+short because the node handles no other request of that coordinator meanwhile.
 """
 DELIVERY_MARGIN_S = 15.0
 """Time reserved before a phase's deadline for the reply to reach the chain."""

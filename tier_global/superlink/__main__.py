@@ -113,10 +113,7 @@ def main() -> int:
         run=partial(run_server_app, api, server_app.app, (installed_bundle(),)),
         build_sandbox=partial(build_coordinator_sandbox, settings, coordinators, os.environ),
     )
-    with api.executor_client() as client:
-        while superlink.poll() is None:
-            # A killed coordinator fails only its own run, which Flower notices within 30 seconds.
-            run_tasks(client, handler, should_continue=lambda: superlink.poll() is None)
+    run_tasks(api, handler, should_continue=lambda: superlink.poll() is None)
     return superlink.returncode
 
 

@@ -1,8 +1,8 @@
 """The coordinator's ``Mailbox`` on Flower, with detection of lost messages.
 
 Flower does not report a lost message or reply, for example after a SuperNode was killed. But a node processes
-its messages in order. So once a later message has its reply, an earlier one without a reply is lost, and is
-reported as failed. If no later message is pending, a cheap probe is sent after a while.
+a run's messages in order. So once a later message has its reply, an earlier one without a reply is lost, and
+is reported as failed. If no later message is pending, a cheap probe is sent after a while.
 """
 
 import secrets

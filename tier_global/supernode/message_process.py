@@ -2,7 +2,7 @@
 
 It takes the place of ``flower-superexec`` and ``flwr-clientapp`` (see ``tier_global.flower_patches``). A
 message whose run uses a bundle that the operator has not allowed gets an error reply. Each message is handled
-in its own fork, in the sandbox defined by ``message_sandbox``.
+in its own fork, in the sandbox defined by ``message_sandbox``. The SuperNode limits their number.
 
 A reply that cannot be delivered is not lost: it stays in the node's database, and the coordinator repeats the
 request.
@@ -67,8 +67,7 @@ def _build_sandbox() -> Sandbox:
 def main() -> int:
     """Take the hub's messages from the local Flower SuperNode, and handle each in a sandboxed child process.
 
-    Ignores SIGINT, and exits with its parent. Returns 1 when a child is killed, so that the supervisor
-    restarts this process and the SuperNode, and 2 if the settings or the inner tier cannot be loaded.
+    Ignores SIGINT, and exits with its parent. Returns 2 if the settings or the inner tier cannot be loaded.
     """
     parser = argparse.ArgumentParser(description="Handle the SuperNode's messages.")
     parser.add_argument("--parent", type=int, required=True, help="PID of the parent process")
@@ -88,9 +87,8 @@ def main() -> int:
     # Import web3 once, instead of in the fork for every message.
     import collegium.chain.bindings  # noqa: F401
 
-    with api.executor_client() as client:
-        run_tasks(client, TaskHandler(ALL_TASK_TYPES, partial(run_client_app, api, reply_to), _build_sandbox))
-    return 1
+    run_tasks(api, TaskHandler(ALL_TASK_TYPES, partial(run_client_app, api, reply_to), _build_sandbox))
+    return 0
 
 
 if __name__ == "__main__":

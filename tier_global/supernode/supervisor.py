@@ -4,8 +4,8 @@ The SuperNode runs with ``--isolation process``: it talks to the hub and starts 
 claims messages from its local API. Nothing else that Flower could launch, such as agents, is ever started,
 whatever type the hub gives its run.
 
-A hub can crash the SuperNode by sending data that Flower cannot parse, so it is restarted. Flower may never
-notice a killed message handler; then both processes are restarted, and the coordinator repeats its request.
+A hub can crash the SuperNode by sending data that Flower cannot parse, so it is restarted. Flower needs a
+minute to notice a killed message handler, so both are restarted, and the coordinators repeat their requests.
 """
 
 import os

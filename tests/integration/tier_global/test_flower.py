@@ -223,6 +223,49 @@ def expected_aggregate(hub: HubDouble, task: int) -> bytes:
     )
 
 
+def test_a_task_whose_job_hangs_blocks_no_other_task(consortium: Consortium) -> None:
+    rig, nodes = consortium.rig, list(consortium.world.nodes)
+    before = {node: len(consortium.jobs(node)) for node in nodes}
+
+    def count_trainings() -> list[int]:
+        return [consortium.jobs(node)[before[node] :].count("train") for node in nodes]
+
+    hung = consortium.open_round()
+    hangs = [consortium.node_folder(node) / "hospitals" / f"hang-{hung}" for node in nodes]
+    for file in hangs:
+        file.touch()
+    rig.submit(hung, 1)
+    until(lambda: count_trainings() == [1, 1], ROUND_TIMEOUT_S, "the jobs that hang")
+    # A second coordinator's requests wait for the same jobs.
+    rig.submit(hung, 1)
+    other = consortium.open_round()
+    rig.submit(other, 1)
+    consortium.await_phase(other, Phase.FINAL)
+    assert count_trainings() == [2, 2]
+
+    # The death of the first task's process restarts nothing else.
+    daemon, (handler, *_) = find_supernode(consortium, nodes[0]), rig.message_handler_pids(nodes[0])
+    jobs = (hangs[0].parent / "node.toml.jobs").read_text().splitlines()
+    psutil.Process(psutil.Process(json.loads(jobs[before[nodes[0]]])["pid"]).ppid()).kill()
+    until(lambda: count_trainings() == [3, 2], ROUND_TIMEOUT_S, "the killed job's repetition")
+    with consortium.hub.alone():
+        consortium.world.send(RequestRound(other))
+        consortium.hub.follow(other)
+    rig.submit(other, 2)
+    until(lambda: consortium.world.phase(other, 2).closed, ROUND_TIMEOUT_S, "the second round")
+
+    for number in (1, 2):
+        view = consortium.hub.chain.round(other, number)
+        assert (view.phase, [vote.revealed for vote in view.votes]) == (Phase.FINAL, [True] * NODES)
+    assert consortium.world.phase(hung, 1) is Phase.TRAINING
+    for file in hangs:
+        file.unlink()
+    consortium.await_phase(hung, Phase.FINAL)
+    assert len(consortium.hub.chain.round(hung, 1).proposals) == NODES
+    assert count_trainings() == [4, 3]
+    assert (rig.supernode_pids(nodes[0]), rig.message_handler_pids(nodes[0])[0]) == ([daemon], handler)
+
+
 @pytest.mark.fault
 def test_a_node_killed_after_its_commit_opens_the_same_commitment(consortium: Consortium) -> None:
     consortium.hub.frozen_in = Phase.COMMITTING

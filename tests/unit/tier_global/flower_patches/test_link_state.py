@@ -89,6 +89,21 @@ def test_refused_announcements_leave_no_session(pending: PendingMessage) -> None
     assert len(pending.state._object_push_sessions) == 2
 
 
+@pytest.mark.parametrize("was_taken", [True, False])
+def test_a_restarted_node_fails_only_the_messages_it_took(pending: PendingMessage, was_taken: bool) -> None:
+    state = pending.state
+    assert pending.hub_message_is_stored()
+    if was_taken:
+        assert state.get_message_ins(pending.node, 1)
+
+    assert state.deactivate_node(pending.node)
+    assert state.activate_node(pending.node, 30)
+
+    replies = state.get_message_res({pending.tree.object_id}, pending.run)
+    assert [each.has_error() for each in replies] == [True] * was_taken
+    assert all(state.object_store.get(each.metadata.message_id) for each in replies)
+
+
 def test_concurrent_announcements_do_not_deadlock(
     pending: PendingMessage, monkeypatch: pytest.MonkeyPatch
 ) -> None:

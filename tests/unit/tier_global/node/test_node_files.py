@@ -83,21 +83,18 @@ def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
     assert folder.files.write_adapter(MANIFEST, reversed(tensors.items())) == PARENT
 
 
-def test_one_worker_at_a_time(tmp_path: Path) -> None:
+def test_one_worker_at_a_time_for_each_task(tmp_path: Path) -> None:
     clock = SimClock()
     deadline_unix_s = clock.now_unix_s() + 5
-    one, other = make_round_folder(tmp_path), make_round_folder(tmp_path)
-    with one.stage_lock(Stage.TRAIN, deadline_unix_s, clock):
-        with (
-            pytest.raises(NodeRefusalError, match="still running"),
-            other.stage_lock(Stage.TRAIN, deadline_unix_s, clock),
-        ):
+    next_round = make_round_folder(tmp_path, round_number=2)
+    with make_round_folder(tmp_path).task_lock(deadline_unix_s, clock):
+        with pytest.raises(NodeRefusalError) as refusal, next_round.task_lock(deadline_unix_s, clock):
             raise AssertionError("two workers at once")
+        assert refusal.value.code == "busy"
         assert clock.now_unix_s() >= deadline_unix_s
-        # Other stages and other rounds are not blocked.
-        with other.stage_lock(Stage.COMMIT, deadline_unix_s, clock):
+        with make_round_folder(tmp_path, task=2).task_lock(deadline_unix_s, clock):
             pass
-    with other.stage_lock(Stage.TRAIN, deadline_unix_s, clock):
+    with next_round.task_lock(deadline_unix_s, clock):
         pass
 
 
