@@ -85,6 +85,7 @@ _ROUTERS = (
     enrolment.open_router,
     enrolment.router,
     status.router,
+    status.report_router,
     withdrawals.router,
     events.router,
     metrics.router,

@@ -103,6 +103,8 @@ class Settings(BaseSettings):
     """Interval at which the worker checks that a round coordinator is still running."""
     webhook_key_file: Path | None = None
     """Master key for webhook secrets: at least 32 random bytes. If unset, webhooks are disabled."""
+    notify_after_minutes: Annotated[int, Field(ge=0, le=10_080)] = 5
+    """Minutes for which a task may wait for an obstacle before it is reported as stuck."""
     audit_epoch_minutes: Annotated[int, Field(ge=1, le=10_080)] = 60
     """Interval at which new audit log rows are anchored on chain."""
     audit_epoch_rows: Annotated[int, Field(ge=1, le=1 << 20)] = 4096

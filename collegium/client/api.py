@@ -24,7 +24,7 @@ from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.api.status import EgressSummary, NetworkStatus
-from contracts.api.tasks import ImprovementResponse, TaskResponse
+from contracts.api.tasks import ImprovementResponse, LifecycleResponse, TaskResponse
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
@@ -190,6 +190,10 @@ class Client(Session):
     def task(self, task: int) -> TaskResponse:
         """Return the task with this number."""
         return parse_response(TaskResponse, self.get(f"/v1/tasks/{task}"))
+
+    def lifecycle(self, task: int) -> LifecycleResponse:
+        """Return what a task waits for, and each network's and hospital's part in it."""
+        return parse_response(LifecycleResponse, self.get(f"/v1/tasks/{task}/lifecycle"))
 
     # Rounds
 

@@ -12,7 +12,7 @@ BODY_TIMEOUT_S = 20.0
 MAX_VALUES = 10_000
 """Maximum number of JSON values. Each unknown field costs time as a separate validation error."""
 LARGE_BODY_LIMIT_BYTES, LARGE_MAX_VALUES = 4 << 20, 250_000
-"""For validation reports: 300 hospitals and subgroups, each with the maximum number of risk bins."""
+"""For status reports, and validation reports with 300 hospitals and subgroups that use all risk bins."""
 
 
 async def read_body(request: Request, limit_bytes: int, max_values: int = MAX_VALUES) -> bytes:

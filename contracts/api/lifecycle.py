@@ -35,9 +35,18 @@ WaitCause = Literal[
     "paused",
     "too_few_hospitals",
     "too_few_networks",
+    "refused",
+    "notice_period",
+    "no_collateral",
+    "no_gas",
+    "no_coordinator",
+    "overdue",
+    "scheduled",
     "not_connected",
     "working",
 ]
+EXPECTED_CAUSES: tuple[WaitCause, ...] = ("working", "scheduled")
+"""The causes that are no obstacle, however long they last."""
 
 _CAUSES: dict[WaitCause, str] = {
     "decision": "has not decided yet",
@@ -50,6 +59,13 @@ _CAUSES: dict[WaitCause, str] = {
     "paused": "has paused the work",
     "too_few_hospitals": "has too few hospitals that are ready",
     "too_few_networks": "has too few networks that take part",
+    "refused": "has refused",
+    "notice_period": "was admitted too recently to take part",
+    "no_collateral": "has not deposited enough collateral",
+    "no_gas": "cannot pay for a round's transactions",
+    "no_coordinator": "cannot start a round coordinator",
+    "overdue": "is late with its next step",
+    "scheduled": "has scheduled a later start",
     "not_connected": "cannot be reached",
     "working": "is working",
 }
@@ -73,6 +89,10 @@ class Wait(LifecycleModel):
         """Return the party and the cause in English, such as "hospital va has not decided yet"."""
         who = f"{self.party} {self.name}" if self.name else f"the {self.party}"
         return f"{who} {_CAUSES[self.cause]}"
+
+    def is_stuck(self, now_unix_s: float, after_s: float) -> bool:
+        """Return whether this is an obstacle that has lasted for at least `after_s`."""
+        return self.cause not in EXPECTED_CAUSES and now_unix_s >= self.since_unix_s + after_s
 
 
 class Participation(LifecycleModel):

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Literal, Self, get_args
 
 from contracts.api.base import AddressText, ResponseModel
-from contracts.api.status import PrivacyBudget, ReportedUnit, SiteProblem, SiteState, TaskEgress
+from contracts.api.status import PrivacyBudget, ReportedUnit, SiteProblem, TaskEgress
 from contracts.digests import Digest
 
 
@@ -37,10 +37,12 @@ class PolicyResponse(ResponseModel):
 
 
 class SiteResponse(ResponseModel):
-    """A hospital's status, as reported by its network. `since_unix_s` is when that status began."""
+    """A hospital's connection and last problem, as reported by its network, and since when they hold.
+
+    Whether it is ready for a task is part of that task's life cycle.
+    """
 
     name: str
-    state: SiteState
     problem: SiteProblem | None
     since_unix_s: int
     certificate_expires_unix_s: int | None

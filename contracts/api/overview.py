@@ -3,6 +3,7 @@
 from typing import Literal
 
 from contracts.api.base import ResponseModel
+from contracts.api.lifecycle import Party
 
 DecisionKind = Literal[
     "action",
@@ -22,7 +23,7 @@ ProblemKind = Literal[
     "endpoint",
     "audit",
     "maintenance",
-    "late",
+    "stalled",
     "coordinator",
     "webhook",
     "silent",
@@ -36,13 +37,15 @@ class Alert(ResponseModel):
 
     `number` depends on `kind`: the id of the enrolment, withdrawal or webhook; the missing seats for
     `approvals`; the missing signatures for `action`; the row for `audit`. `subject` is a name or a governance
-    action's digest. `detail` is a site's problem code, an action's kind, or an English message.
+    action's digest. `detail` is a site's problem code, an action's kind, or an English message. For
+    `stalled`, it is the cause of the task's oldest obstacle, and `party` is whom the task waits for.
     """
 
     kind: DecisionKind | ProblemKind
     task: int | None = None
     round: int | None = None
     node: str | None = None
+    party: Party | None = None
     number: int | None = None
     subject: str | None = None
     detail: str | None = None

@@ -27,7 +27,6 @@ SiteProblem = Literal[
     "certificate_expiring",
 ]
 """`server_unreachable`: the node cannot reach its NVFlare server, and therefore none of its sites."""
-SiteState = Literal["ready", "paused", "unavailable"]
 EgressKind = Literal["update", "metrics", "scores", "refusal", "failure"]
 ReportedUnit = Literal["record", "patient", "hospital"]
 """Units of privacy, from the weakest to the strongest."""
@@ -152,14 +151,9 @@ class NetworkStatus(_StatusModel):
     version: Version | None = None
 
     @model_validator(mode="after")
-    def _sites_are_named_once(self) -> Self:
+    def _sites_and_tasks_are_named_once(self) -> Self:
         if len({site.name for site in self.sites}) < len(self.sites):
             raise ValueError("two sites have the same name")
+        if len({(each.spec_digest, each.task or 0) for each in self.tasks}) < len(self.tasks):
+            raise ValueError("a task appears twice")
         return self
-
-
-def derive_site_state(problem: SiteProblem | None) -> SiteState:
-    """Return "ready", "paused" or "unavailable" for a hospital site that reports this problem, or none."""
-    if problem is None or problem == "certificate_expiring":
-        return "ready"
-    return "paused" if problem == "stopped" else "unavailable"

@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,17 +27,17 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
+from orchestrator.worker.waits import Readiness
 
 _INTERVALS_S = {
     "coordinator": 2,
     "nodes": 2,
-    "approvals": 2,
     "gas": 30,
     "tokens": 600,
     "certificates": 60,
     "disk": 3600,
 }
-_ROUND_CHECKS = ("coordinator", "nodes", "approvals")
+_ROUND_CHECKS = ("coordinator", "nodes")
 _IDLE_INTERVAL_S = 30
 """Interval of the ``_ROUND_CHECKS`` while no task can start a round. Any event makes them due."""
 _REGISTRATION_RETRY_S = 60
@@ -62,7 +62,9 @@ class Maintenance:
     relayer: str
     _nodes: SuperLinkNodes | None = None
     """None while no round coordinator can run."""
-    _has_gas: bool = False
+    _has_gas: bool | None = None
+    """None until the balance could be read."""
+    _is_checked: bool = False
     _has_active_task: bool = False
     _last_event: int = 0
     _next_due_s: dict[str, float] = field(default_factory=dict)
@@ -82,13 +84,21 @@ class Maintenance:
 
     def may_request(self, task: TaskState) -> bool:
         """Return whether a round of the task could run now: there is gas, and enough nodes are online."""
-        return self._has_gas and self._nodes is not None and self._count_online(task) >= task.terms.min_seats
+        nodes = self._nodes
+        online = sum(nodes is not None and nodes.is_online(node) for node in task.approved)
+        return bool(self._has_gas) and online >= task.terms.min_seats
+
+    def get_readiness(self) -> Readiness | None:
+        """Return what the last checks found about gas, the coordinator and nodes; None before the first."""
+        nodes = self._nodes
+        found = Readiness(self._has_gas is not False, nodes is not None, nodes.online if nodes else None)
+        return found if self._is_checked else None
 
     def run_due_checks(self) -> None:
         """Run the maintenance jobs whose interval has passed, and set or clear their alerts in the database.
 
         The jobs renew the coordinator's token, register and remove nodes' keys at the Flower SuperLink, and
-        check connected nodes, gas, disk space and the expiry of tokens and certificates. A job that fails
+        check gas, disk space and the expiry of tokens and certificates. A job that fails
         sets an alert and is retried within 10 s; database errors propagate.
         """
         with self.database.read() as unit:
@@ -110,6 +120,7 @@ class Maintenance:
                     self._set_alert(subject, message)
                     if subject in _ROUND_CHECKS and self._nodes is not None and not self._has_active_task:
                         self._next_due_s[subject] = time.monotonic() + _IDLE_INTERVAL_S
+        self._is_checked = True
 
     def _is_due(self, what: str, interval_s: float) -> bool:
         if is_due := time.monotonic() >= self._next_due_s.get(what, 0):
@@ -126,12 +137,9 @@ class Maintenance:
             case "coordinator":
                 return self._check_coordinator()
             case "nodes":
-                if self._nodes is None or self.settings.flower_home is None:
-                    return None
-                self._sync_flower_keys(self.settings.flower_home, self._nodes)
-                return self._check_connected_nodes(task for task in tasks if _is_approved(task))
-            case "approvals":
-                return self._check_connected_nodes(task for task in tasks if not _is_approved(task))
+                if self._nodes is not None and self.settings.flower_home is not None:
+                    self._sync_flower_keys(self.settings.flower_home, self._nodes)
+                return None
             case "gas":
                 rounds = expiry_checks.count_affordable_rounds(self.chain, self.relayer)
                 self._has_gas = rounds > 0
@@ -157,18 +165,6 @@ class Maintenance:
         return (
             None if nodes else f"{_ROUNDS_PAUSED}: the SuperLink does not respond; run `collegium hub doctor`"
         )
-
-    def _check_connected_nodes(self, tasks: Iterable[TaskState]) -> str | None:
-        if self._nodes is None:
-            return None
-        waiting = (task for task in tasks if task.may_open_rounds and not task.has_open_round)
-        short = [
-            f"{_ROUNDS_PAUSED} for task {task.task}: it needs {task.terms.min_seats} nodes, "
-            f"{len(task.approved)} have approved it, and {self._count_online(task)} of these are connected"
-            for task in waiting
-            if self._count_online(task) < task.terms.min_seats
-        ]
-        return "; ".join(short) or None
 
     def _sync_flower_keys(self, home: Path, known: SuperLinkNodes) -> None:
         """Register the keys of admitted nodes and remove those of dismissed ones, even during a round."""
@@ -200,10 +196,6 @@ class Maintenance:
             except FlowerError as error:
                 logger.warning("%s could not be %s: %s", what, done, error)
 
-    def _count_online(self, task: TaskState) -> int:
-        nodes = self._nodes
-        return sum(nodes is not None and nodes.is_online(node) for node in task.approved)
-
     def _set_alert(self, subject: str, message: str | None, cause: Exception | None = None) -> None:
         with self.database.read() as unit:
             if load_alerts(unit).get(subject) == message:
@@ -212,7 +204,3 @@ class Maintenance:
         with self.database.write() as unit:
             unit.execute(delete(AlertRecord).filter_by(subject=subject))
             unit.add_all([AlertRecord(subject, message)] if message else [])
-
-
-def _is_approved(task: TaskState) -> bool:
-    return len(task.approved) >= task.terms.min_seats

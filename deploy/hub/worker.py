@@ -40,6 +40,7 @@ def worker(_config: ConfigOption = None) -> None:
             )
             built.maintenance = maintenance.run_once
             built.reconciler = replace(built.reconciler, can_run_round=maintenance.may_request)
+            built.waits = built.waits and replace(built.waits, get_readiness=maintenance.get_readiness)
         return built
 
     settings = become_hub_user()

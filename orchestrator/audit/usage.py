@@ -14,12 +14,15 @@ from orchestrator.audit.tables import UsageRow
 from orchestrator.database import Repository
 
 MAX_CHANGES: Mapping[str, int] = {
-    "operator": 5_000,
+    "operator": 12_000,
     "auditor": 1_000,
     "admin": 100_000,
     "coordinator": 1_000_000,
 }
-"""Changes per day, by role. Each adds a row to the audit log."""
+"""Changes per day, by role. Each adds a row to the audit log.
+
+A node's status reports, at most one every 10 s, can use 8,640 of its operators' changes.
+"""
 
 
 class UsageRepository(Repository):

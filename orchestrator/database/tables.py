@@ -11,7 +11,7 @@ from collegium.database.base import Base, Record
 
 ONLY_ROW = 1
 """The primary key of the lease."""
-SUBJECTS = ("approvals", "certificates", "coordinator", "disk", "gas", "nodes", "tokens")
+SUBJECTS = ("certificates", "coordinator", "disk", "gas", "nodes", "tokens")
 
 
 class Lease(Record):

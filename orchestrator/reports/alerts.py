@@ -26,7 +26,6 @@ from orchestrator.web.access.principal import Principal
 from orchestrator.webhooks.tables import Delivery, Subscription
 
 SILENT_CHAIN_S = 120
-LATE_ROUND_S = 30
 SILENT_NETWORK_S = 20 * 60
 """Four missed status reports: a node sends one every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
@@ -103,9 +102,6 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
     if head is None or (consortium.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
         yield Alert(kind="chain", since_unix_s=head and head.timestamp_unix_s)
     yield from list_forgery_alerts(consortium.unit, now_unix_s)
-    for each in consortium.open_rounds.values():
-        if not consortium.tasks[each.task].forged_round and now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
-            yield Alert(kind="late", task=each.task, round=each.round, since_unix_s=each.deadline_unix_s)
     has_money = any(task.treasury for task in consortium.tasks.values())
     fined = [
         (each, each.fine.appeal_until_unix_s)
@@ -126,9 +122,12 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
     for task in ongoing:
         if task.status == "paused":
             yield Alert(kind="paused", task=task.task)
-        elif consortium.stage(task) == "waiting":
+        elif not task.forged_round and consortium.lacks_approvals(task):
             lacking = consortium.missing_seats(task)
             yield Alert(kind="approvals", task=task.task, number=lacking, since_unix_s=task.created_unix_s)
+        elif not task.forged_round and (obstacles := consortium.obstacles(task)):
+            oldest = obstacles[0]
+            yield Alert.from_source(oldest, kind="stalled", node=oldest.node or None, detail=oldest.cause)
         has_responded = reader.node in task.approved or ("declined", task.task, 0, reader.node) in commented
         if (
             reader.node
@@ -194,10 +193,7 @@ def _find_stored_alerts(consortium: Consortium, reader: Principal) -> Iterator[A
         ),
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
-        # Missing approvals are listed as a decision, not as a problem of the hub.
-        _row("maintenance", subject=AlertRecord.subject, detail=AlertRecord.message).where(
-            AlertRecord.subject != "approvals"
-        ),
+        _row("maintenance", subject=AlertRecord.subject, detail=AlertRecord.message),
     )
     for row in consortium.unit.execute(query).mappings():
         if row["kind"] != "coordinator" or consortium.open_rounds[row["task"]].round == row["round"]:

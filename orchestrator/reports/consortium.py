@@ -3,18 +3,23 @@
 from functools import cached_property
 
 from collegium.web.errors import NotFoundError
+from contracts.api.lifecycle import EXPECTED_CAUSES
 from contracts.api.models import MetricResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.rounds.responses import build_round_response
+from orchestrator.tasks.lifecycle import list_waits, load_obstacles
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.responses import build_task_responses
+from orchestrator.tasks.tables import WaitRecord
 
 
 class Consortium:
@@ -68,9 +73,28 @@ class Consortium:
         return self.tasks[number]
 
     @cached_property
+    def _open_states(self) -> dict[int, RoundState]:
+        return {each.task: each for each in self.chain.open_rounds()}
+
+    @cached_property
+    def _stored_waits(self) -> dict[int, list[WaitRecord]]:
+        return load_obstacles(self.unit, self.now_unix_s)
+
+    def waits(self, task: TaskResponse) -> list[WaitRecord]:
+        """Return for whom a task waits, including those who are working. Empty only if it is over."""
+        if task.ended_unix_s is not None:
+            return []
+        state, stored = require_task(self.unit, task.task), self._stored_waits.get(task.task, ())
+        return list_waits(state, self._open_states.get(task.task), stored, self.now_unix_s)
+
+    def obstacles(self, task: TaskResponse) -> list[WaitRecord]:
+        """Return those of a task's waits that somebody has to resolve."""
+        return [each for each in self.waits(task) if each.cause not in EXPECTED_CAUSES]
+
+    @cached_property
     def open_rounds(self) -> dict[int, RoundResponse]:
         """The open round of each task, keyed by task number, without gas usage."""
-        states = self.chain.open_rounds()
+        states = self._open_states.values()
         return {each.task: build_round_response(self.unit, each, {}, self.now_unix_s) for each in states}
 
     @cached_property
@@ -102,7 +126,7 @@ class Consortium:
 
         The wait lasts the task's `notice_s`, counted from the admission.
         """
-        return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
+        return require_task(self.unit, task.task).is_in_notice_period(node.admitted_unix_s, self.now_unix_s)
 
     def missing_seats(self, task: TaskResponse) -> int:
         """Return how many more node owners (groups) must approve a task before a round can start.
@@ -115,17 +139,21 @@ class Consortium:
         }
         return max(0, task.terms.min_seats - len(groups))
 
+    def lacks_approvals(self, task: TaskResponse) -> bool:
+        """Return whether an active task cannot request its next round until more networks approve."""
+        return task.status == "active" and task.open_round is None and self.missing_seats(task) > 0
+
     def stage(self, task: TaskResponse) -> str:
         """Return a task's status for display, which is more specific than `task.status`.
 
-        An active task is `waiting` if it has no open round and too few approvals, else `running`. A task that
-        finished before playing all its rounds is `stopped_early` or `expired`. Any task with a forged round
-        is `forged`.
+        An active task is `waiting` if it has an obstacle or too few approvals for its next round, else
+        `running`. A task that finished before playing all its rounds is `stopped_early` or `expired`. Any
+        task with a forged round is `forged`.
         """
         if task.forged_round:
             return "forged"
         if task.status == "active":
-            return "waiting" if task.open_round is None and self.missing_seats(task) else "running"
+            return "waiting" if self.lacks_approvals(task) or self.obstacles(task) else "running"
         if task.is_stopped_early:
             return "stopped_early"
         is_short = task.status == "finished" and task.rounds_played < task.terms.rounds

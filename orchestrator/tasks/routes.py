@@ -9,7 +9,7 @@ from collegium.web.pagination import PagingDep
 from collegium.web.preconditions import entity_tag
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
-from contracts.api.tasks import ApprovalResponse, ImprovementResponse, TaskResponse
+from contracts.api.tasks import ApprovalResponse, ImprovementResponse, LifecycleResponse, TaskResponse
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.chain.projection.lookups import require_task
@@ -17,6 +17,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.versions import compute_task_version
 from orchestrator.rounds.messages.service import MessageService
+from orchestrator.tasks.lifecycle import build_lifecycle
 from orchestrator.tasks.responses import (
     build_improvement_responses,
     build_task_response,
@@ -46,6 +47,18 @@ def get_task(task: TaskInPath, services: ServicesDep, response: Response) -> Tas
         view = build_task_response(unit, require_task(unit, task))
     response.headers["ETag"] = entity_tag(compute_task_version(view))
     return view
+
+
+@router.get("/{task}/lifecycle")
+def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: Caller) -> LifecycleResponse:
+    """Get for whom a task waits, why and since when, and each network's and hospital's part in it.
+
+    Operators see only the hospitals of their own network.
+    """
+    with services.database.read() as unit:
+        unit[ProjectionRepository].preload()
+        unit[NameRepository].preload()
+        return build_lifecycle(unit, require_task(unit, task), caller, services.clock.now_unix_s())
 
 
 @router.get("/{task}/improvements")

@@ -1,11 +1,15 @@
-"""Database tables for task spec metadata, and for the networks' statistics."""
+"""Database tables for task spec metadata, the networks' statistics and reports, and tasks' waits."""
 
 from typing import Any
 
-from sqlalchemy import JSON, Text
+from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.database.base import Address, DigestText, Record
+from contracts.api.lifecycle import Party, WaitCause
+
+NO_TASK = 0
+"""The task number of a report about a template."""
 
 
 class SpecMetadata(Record):
@@ -31,3 +35,37 @@ class TemplateStatistics(Record):
     node: Mapped[str] = mapped_column(Address, primary_key=True)
     reported_unix_s: Mapped[int]
     statistics: Mapped[dict[str, Any]] = mapped_column(JSON)
+
+
+class TaskReport(Record):
+    """A network's latest `NetworkTask`. It is only for display, so a change is not audited."""
+
+    __tablename__ = "task_reports"
+    is_state = False
+
+    spec_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    decided_unix_s: Mapped[int]
+    """When the hub first received the network's current decision."""
+    report: Mapped[dict[str, Any]] = mapped_column(JSON)
+
+
+class WaitRecord(Record):
+    """For whom a task waits, why and since when. `node` is empty unless the party is a network."""
+
+    __tablename__ = "task_waits"
+    is_state = False
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    party: Mapped[Party] = mapped_column(String(10), primary_key=True)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    cause: Mapped[WaitCause] = mapped_column(String(40), primary_key=True)
+    since_unix_s: Mapped[int]
+    is_announced: Mapped[bool] = mapped_column(default=False)
+    """Whether a `task.stuck` event has reported it."""
+
+    @property
+    def key(self) -> tuple[int, str, str, str]:
+        """The primary key."""
+        return self.task, self.party, self.node, self.cause

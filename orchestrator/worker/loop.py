@@ -43,6 +43,7 @@ from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
 from orchestrator.worker.retention import RetentionService
+from orchestrator.worker.waits import WaitTracker
 
 logger = logging.getLogger(__name__)
 
@@ -73,6 +74,7 @@ class Worker:
         maintenance: Deployment-specific work, called in every iteration.
         audit_check: Periodically verifies the audit log.
         artifacts: The store from which new task specs are read.
+        waits: Stores what each task waits for.
         idle: Skips iterations while nothing happens.
     """
 
@@ -90,6 +92,7 @@ class Worker:
     maintenance: Callable[[], None] | None = None
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
+    waits: WaitTracker | None = None
     idle: IdleSchedule | None = None
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
@@ -135,8 +138,8 @@ class Worker:
         """Run one iteration of the hub's background work, unless another worker is the active one.
 
         An iteration indexes the chain, queues and sends the contract calls that are due, starts round
-        coordinators and delivers webhooks. Periodically it also checks the RPC endpoints and the audit log,
-        and deletes expired rows and artifacts.
+        coordinators, updates the tasks' waits and delivers webhooks. Periodically it also checks the RPC
+        endpoints and the audit log, and deletes expired rows and artifacts.
 
         Returns:
             Whether a contract call was queued, in which case the next iteration should follow soon.
@@ -151,6 +154,24 @@ class Worker:
             self.maintenance()
         if self.rpc_health is not None:
             self.rpc_health.run_once()
+        try:
+            has_queued = self._follow_chain()
+        except ChainError:
+            # People must hear of an unreachable chain, too.
+            self._report()
+            raise
+        self._report()
+        if self.audit_check is not None and time.monotonic() >= self._check_again_s:
+            self._check_again_s = time.monotonic() + self_check.EVERY_S
+            self.audit_check.run_once()
+        if time.monotonic() >= self._sweep_again_s:
+            self._sweep_again_s = time.monotonic() + _SWEEP_EVERY_S
+            delete_expired_rows(self.outbox.database, self.outbox.clock)
+            if self.retention is not None:
+                self.retention.sweep()
+        return has_queued
+
+    def _follow_chain(self) -> bool:
         has_changes = self.indexer.run_once()
         if self.coordinators is not None:
             has_changes |= self.coordinators.follow()
@@ -162,17 +183,13 @@ class Worker:
         if self.outbox.run_once():
             has_queued |= self._decide()
             self.outbox.run_once(finalises=False)
+        return has_queued
+
+    def _report(self) -> None:
+        if self.waits is not None:
+            self.waits.run_once(self.reconciler.seats)
         if self.webhooks is not None:
             self.webhooks.run_once()
-        if self.audit_check is not None and time.monotonic() >= self._check_again_s:
-            self._check_again_s = time.monotonic() + self_check.EVERY_S
-            self.audit_check.run_once()
-        if time.monotonic() >= self._sweep_again_s:
-            self._sweep_again_s = time.monotonic() + _SWEEP_EVERY_S
-            delete_expired_rows(self.outbox.database, self.outbox.clock)
-            if self.retention is not None:
-                self.retention.sweep()
-        return has_queued
 
     def _decide(self) -> bool:
         announce_forged_rounds(self.outbox.database, self.outbox.clock)
@@ -245,6 +262,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         retention=RetentionService(database, artifacts, clock, retention_s),
         audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=artifacts,
+        waits=WaitTracker(database, clock, 60 * settings.notify_after_minutes),
         # Only an iteration renews the lease.
         idle=IdleSchedule(database, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )

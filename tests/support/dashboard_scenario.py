@@ -6,7 +6,7 @@ chain is scripted. Time advances only with a step: the scenario is the clock, an
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
@@ -44,6 +44,7 @@ from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import Principal
 from orchestrator.worker.indexer import Indexer
+from orchestrator.worker.waits import Readiness, WaitTracker
 from tests.support.databases import new_database, open_test_database
 from tests.support.task_specs import task_spec
 
@@ -51,6 +52,7 @@ TASK = 1
 TOKEN = 10**18
 START_UNIX_S = 1_795_000_000
 APPEAL_S = 3_600
+STUCK_AFTER_S = 300
 FINE = 50 * TOKEN
 MEMBER_KEYS = [bytes([number]) * 32 for number in (1, 2, 3)]
 SIGNATURE = "0x" + "11" * 65
@@ -195,6 +197,8 @@ class Scenario:
         self._indexer = Indexer(self.database, self.chain, self, first_block=0, confirmations=12)
         self.parent = TERMS.initial_adapter_digest
         self._indexes = True
+        self.readiness = Readiness()
+        self._tracker = WaitTracker(self.database, self, STUCK_AFTER_S, lambda: self.readiness)
 
     def now_unix_s(self) -> int:
         """Return the scenario's time; the scenario serves as the hub's `Clock`."""
@@ -206,6 +210,11 @@ class Scenario:
         self.chain.add_block(self.time_unix_s, happened)
         if self._indexes:
             self._indexer.run_once()
+
+    def track_waits(self, after_s: int = 2, seats: Mapping[int, Sequence[str]] | None = None) -> None:
+        """Advance time by `after_s`, then update the stored waits as the worker does."""
+        self.time_unix_s += after_s
+        self._tracker.run_once(seats or {})
 
     @contextmanager
     def batched(self) -> Iterator[None]:

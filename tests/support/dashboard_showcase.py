@@ -8,6 +8,7 @@ from fastapi import FastAPI
 from collegium import __version__
 from collegium.web.audit_context import AuditAction, AuditContext, audit_as
 from contracts.api.identity import Role
+from contracts.api.lifecycle import NetworkTask
 from contracts.api.status import EgressSummary, JobProgress, NetworkStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol import events
@@ -121,6 +122,7 @@ def report_status(
     problem: str | None = None,
     days_left: int = 200,
     jobs: tuple[JobProgress, ...] = (),
+    tasks: tuple[NetworkTask, ...] = (),
 ) -> None:
     """Report the status of a network's two hospitals; `problem` applies to the second."""
     name = NAMES.get(node, "Some").split()[0]
@@ -130,10 +132,24 @@ def report_status(
     ]
     expires_unix_s = services.clock.now_unix_s() + days_left * DAY_S
     status = NetworkStatus.model_validate(
-        {"sites": sites, "jobs": jobs, "certificate_expires_unix_s": expires_unix_s, "version": __version__}
+        {"sites": sites, "certificate_expires_unix_s": expires_unix_s, "version": __version__}
+        | {"jobs": jobs, "tasks": tasks}
     )
     with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):
         services[StatusService].report(operator_principal(node), node, status)
+
+
+def build_task_report(
+    scenario: Scenario, node: str, decision: str, hospitals: dict[str, str], **changes: object
+) -> NetworkTask:
+    """Return a network's report about the task. Each hospital's value is its decision and any obstacle."""
+    parts = {
+        f"{NAMES[node].split()[0]} {name}": dict(zip(("decision", "obstacle"), text.split(), strict=False))
+        | {"since_unix_s": scenario.time_unix_s}
+        for name, text in hospitals.items()
+    }
+    report = {"spec_digest": SPEC.digest, "task": TASK, "decision": decision, "hospitals": parts}
+    return NetworkTask.model_validate(report | changes)
 
 
 def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
@@ -197,9 +213,19 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
         scenario.train(4)
         scenario.commit(4, (AARE, DOUBS))
     scoring = JobProgress(task=TASK, round=4, phase="committing", state="running", percent=15)
-    for node, problem, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
-        report_status(services, node, problem, days_left, (scoring,) if node == BIRS else ())
-    report_status(services, DOUBS, "not_connected")
+    for node, problem, days_left, decision, second in (
+        (AARE, None, 200, "ready", {"General": "ready", "West": "refused"}),
+        (BIRS, None, 150, "offered", {"General": "approved no_records", "West": "offered"}),
+        (CASSARATE, None, 9, "offered", {"General": "offered", "West": "offered"}),
+        (DOUBS, "not_connected", 200, "ready", {"General": "ready", "West": "ready not_connected"}),
+    ):
+        first = {"General": "ready", "West": f"ready {problem or ''}"}
+        tasks = (
+            build_task_report(scenario, node, "ready", first),
+            build_task_report(scenario, node, decision, second, task=2, spec_digest=_SECOND.digest),
+        )
+        report_status(services, node, problem, days_left, (scoring,) if node == BIRS else (), tasks)
+    scenario.track_waits()
     services[StatusService].report_egress(operator_principal(BIRS), BIRS, "Birs General", _summary(scenario))
     services[AuditSelfCheck].run_once()
     return action.action

@@ -139,6 +139,10 @@ class TaskState(Projected):
         idle_since_unix_s = max(self.created_unix_s, self.terms.not_before_unix_s, self.last_played_unix_s)
         return idle_since_unix_s + MAX_IDLE_S + self.terms.longest_round_s
 
+    def is_in_notice_period(self, admitted_unix_s: int, now_unix_s: int) -> bool:
+        """Return whether a node that was admitted after the task's creation must still wait to take part."""
+        return admitted_unix_s > max(self.created_unix_s, now_unix_s - self.terms.notice_s)
+
     @property
     def has_open_round(self) -> bool:
         """Whether the last requested round is still open."""

@@ -16,6 +16,7 @@ from contracts.task.tags import get_tags
 from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.governance.drafts.rules import InvalidDraftError, list_unused_fields, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
+from orchestrator.tasks.lifecycle import load_template_parts, redact_part
 from orchestrator.tasks.queries import SpecRepository
 
 router = PageRouter()
@@ -78,6 +79,7 @@ def draft_task(
         templates = unit[SpecRepository].task_templates()
         chosen = next((each for each in templates if each.task_template == values.get("task_template")), None)
         statistics = unit[SpecRepository].list_statistics(chosen.task_template) if chosen else []
+        parts = load_template_parts(unit, chosen.task_template) if chosen else []
     if chosen and not get_tags(chosen.kind).generates_text:
         values["kind"] = "template"
     draft, preview = _preview(drafts, values)
@@ -105,6 +107,7 @@ def draft_task(
         "draft_problem": problem if is_blocked or index == len(STEPS) - 1 else None,
         "task_templates": templates,
         "statistics": {each.node: each for each in statistics},
+        "template_parts": [redact_part(each, ctx.session) for each in parts],
         "total": DatasetStatistics.total([each.statistics for each in statistics]),
         "members": members,
         "has_treasury": ctx.services[Deployment].treasury is not None,

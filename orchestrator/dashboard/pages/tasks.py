@@ -31,6 +31,7 @@ from orchestrator.rounds.absences import build_absences, load_absence_notes
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.responses import build_round_response
+from orchestrator.tasks.lifecycle import load_parts, redact_part
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath
 
@@ -85,8 +86,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
             progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
             communication=load_communication(unit, task, 1, found.rounds_requested),
-            approvals=consortium.chain.approvals(task),
-            refusals={each.node: each for each in load_comments(unit, ctx.session, [(task, 0)])},
+            parts=[redact_part(each, ctx.session) for each in load_parts(unit, require_task(unit, task))],
         )
 
 

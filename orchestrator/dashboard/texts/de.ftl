@@ -270,8 +270,8 @@ alert-audit = Integritätsprüfung des Audit-Logs fehlgeschlagen
 alert-audit-detail = Das Problem liegt bei Eintrag { $n }.
 alert-maintenance = Der Hub benötigt Wartung
 alert-maintenance-detail = Details: { $detail }
-alert-late = Runde { $round } von { $task } ist überfällig
-alert-late-detail = Die Frist ist am { $since } abgelaufen, aber der Hub hat die Runde nicht fortgeführt. Prüfen Sie, ob sein Worker läuft.
+alert-stalled = { $task } kommt nicht voran
+alert-stalled-detail = { $detail } Seit { $since }.
 alert-coordinator = Der Koordinator für Runde { $round } von { $task } ist ausgefallen
 alert-coordinator-detail = Der Hub startet ihn neu. { $detail }
 alert-webhook = Webhook-Zustellungen schlagen fehl
@@ -346,6 +346,7 @@ summary-training = { $n ->
         [one] 1 Klinikverbund trainiert
        *[other] { $n } Klinikverbünde trainieren
     } ein gemeinsames Modell. Patientendaten bleiben in den Kliniken.
+summary-stalled = Keine Runde kommt voran.
 summary-idle = Derzeit läuft keine Runde.
 summary-no-task = Noch keine Aufgaben.
 summary-no-network = Noch ist kein Verbund beigetreten.
@@ -711,17 +712,17 @@ members = Mitglieder
 version = Version
 version-incompatible = Passt nicht zum Hub
 certificate-expires = Zertifikat gültig bis
-ready-of = { $n } von { $total } bereit
+connected-of = { $n } von { $total } verbunden
 
 ## networks/network.html
 
 summary-network-dismissed = <strong>Dieser Verbund wurde ausgeschlossen.</strong> Er behält seine Punkte.
 summary-network-member = Mitglied seit { $time }. Seine Kliniken sind für andere Verbünde nicht sichtbar.
 summary-network-no-status = <strong>Es wurde noch kein Status der Kliniken gemeldet.</strong> Ein laufender Node meldet ihn automatisch, sofern das nicht deaktiviert ist.
-summary-network-ready = <strong>{ $n ->
+summary-network-connected = <strong>{ $n ->
         [one] Die Klinik ist
        *[other] Alle { $n } Kliniken sind
-    } bereit.</strong>
+    } verbunden.</strong> Die Seite jeder Aufgabe zeigt, welche dafür bereit sind.
 summary-network-silent = <strong>Kein Kontakt seit { $time }.</strong> Der folgende Status stammt von diesem Zeitpunkt.
 summary-network-site = <strong>{ $n } von { $total } Kliniken { $n ->
         [one] meldet
@@ -731,7 +732,6 @@ summary-network-certificate = <strong>Ein Zertifikat läuft am { $time } ab.</st
 report-withdrawal = Widerruf einer Einwilligung melden
 dismiss = Ausschließen …
 reported-at = vom Verbund gemeldet am { $time }
-unavailable = Nicht verfügbar
 data-egress = Ausgehende Daten
 data-egress-hint = aus den Egress-Logs der Kliniken
 data-sent = Gesendete Daten
@@ -782,7 +782,7 @@ egress-failure = { $n ->
 ## networks/macros.html
 
 health-dismissed = Ausgeschlossen
-ready = Bereit
+connected = Verbunden
 health-member = Mitglied
 health-silent = Kein Kontakt
 health-site = { $n ->
@@ -1196,8 +1196,45 @@ steps-of = { $steps ->
        *[other] { $steps } Schritte
     } pro Klinik und Runde, Batch-Größe { $records }
 no-spec = Dem Hub liegt die Spezifikation dieser Aufgabe nicht vor.
+wait-decision = { $who } hat noch nicht entschieden.
+wait-approval_expired = { $who } muss die Zustimmung erneuern.
+wait-plugin_not_approved = { $who } hat das Plugin der Aufgabe nicht freigegeben.
+wait-no_records = { $who } hat keine Datensätze für die Aufgabe registriert.
+wait-model_missing = { $who } hat das Basismodell nicht heruntergeladen.
+wait-policy_refused = { $who } hat eine Richtlinie, die diese Arbeit verbietet.
+wait-failed = { $who } ist beim letzten Versuch gescheitert.
+wait-paused = { $who } hat die Arbeit pausiert.
+wait-too_few_hospitals = { $who } hat zu wenige Kliniken, die bereit sind.
+wait-too_few_networks = { $who } muss weitere Verbünde aufnehmen oder die Aufgabe beenden, weil zu wenige teilnehmen können.
+wait-refused = { $who } hat abgelehnt.
+wait-notice_period = { $who } ist erst zu kurz Mitglied, um teilzunehmen.
+wait-no_collateral = { $who } hat keine ausreichende Sicherheitsleistung hinterlegt.
+wait-no_gas = { $who } kann die Transaktionen einer Runde nicht bezahlen.
+wait-no_coordinator = { $who } kann keinen Koordinator für die Runde starten.
+wait-overdue = { $who } ist mit dem nächsten Schritt im Verzug.
+wait-scheduled = { $who } hat einen späteren Start festgelegt.
+wait-not_connected = { $who } ist nicht erreichbar.
+wait-working = { $who } arbeitet.
+wait-since = Seit { $since } ({ $time })
+party-hospital = Die Klinik
+party-hub = Der Hub
+party-chain = Die Blockchain
+party-council = Der Rat
+state-offered = Nicht entschieden
+state-approved = Zugestimmt
+state-refused = Abgelehnt
+state-ready = Bereit
+state-in_round = In Runde { $n }
+state-finished = Abgeschlossen
+state-blocked = Blockiert
+state-since = Seit { $time }
+decision-offered = Nicht entschieden
+decision-approved = Zugestimmt, nicht signiert
+decision-refused = Abgelehnt
+decision-ready = Signiert
+hospitals-hidden = Für andere Verbünde nicht sichtbar
 stage-running = Läuft
-stage-waiting = Wartet auf Zustimmungen
+stage-waiting = Wartet
 stage-paused = Pausiert
 stage-ending = Wird beendet
 stage-cancelled = Vorzeitig beendet
@@ -1415,7 +1452,7 @@ summary-task-waiting = <strong>{ $n ->
     } teilnehmen, bevor eine Runde starten kann.</strong>
 summary-task-round = Runde { $n } von { $total } läuft (Phase: { $phase }).
 summary-task-scheduled = Die Aufgabe startet automatisch am { $time }.
-summary-task-collateral = Die Aufgabe startet, sobald { $n } Verbünde ihre Sicherheitsleistung hinterlegt haben.
+summary-task-stalled = <strong>Die Aufgabe kommt nicht voran.</strong>
 summary-task-running = Die nächste Runde startet automatisch.
 summary-task-paused = Die Aufgabe ist nach { $n } von { $total } Runden pausiert, bis der Rat sie fortsetzt.
 summary-task-ending = Der Rat hat die Aufgabe beendet. Ihre letzte Runde ist noch offen.
@@ -1465,16 +1502,14 @@ duration = Dauer
 warnings = Warnungen
 proposals-accepted = { $n } von { $total } Vorschlägen angenommen
 proposal-not-accepted = Der Vorschlag von { $name } wurde nicht angenommen.
+approved = Zugestimmt
+revoked = Widerrufen
 approved-of = { $n } zugestimmt, { $needed } erforderlich
 network = Verbund
 approval = Zustimmung
 points = Punkte
 collateral = Sicherheitsleistung
-approved = Zugestimmt
 in-notice = Kürzlich beigetreten; die Wartefrist läuft noch.
-declined = Abgelehnt
-revoked = Widerrufen
-not-approved = Nicht zugestimmt
 terms = Bedingungen
 number = Nummer
 terms-digest = Hash der Bedingungen

@@ -270,8 +270,8 @@ alert-audit = The audit log failed its integrity check
 alert-audit-detail = The problem is at entry { $n }.
 alert-maintenance = The hub needs maintenance
 alert-maintenance-detail = Details: { $detail }
-alert-late = Round { $round } of { $task } is overdue
-alert-late-detail = The deadline passed on { $since }, but the hub has not advanced the round. Check that its worker is running.
+alert-stalled = { $task } is not making progress
+alert-stalled-detail = { $detail } Since { $since }.
 alert-coordinator = The coordinator for round { $round } of { $task } has stopped
 alert-coordinator-detail = The hub will restart it. { $detail }
 alert-webhook = Webhook deliveries are failing
@@ -346,6 +346,7 @@ summary-training = { $n ->
         [one] 1 hospital network is
        *[other] { $n } hospital networks are
     } training a shared model. Patient records stay in the hospitals.
+summary-stalled = No round is making progress.
 summary-idle = No round is running.
 summary-no-task = No tasks yet.
 summary-no-network = No network has joined yet.
@@ -711,17 +712,17 @@ members = Members
 version = Version
 version-incompatible = Incompatible with the hub
 certificate-expires = Certificate expires
-ready-of = { $n } of { $total } ready
+connected-of = { $n } of { $total } connected
 
 ## networks/network.html
 
 summary-network-dismissed = <strong>This network was dismissed.</strong> It keeps its points.
 summary-network-member = Member since { $time }. Its hospitals are not visible to other networks.
 summary-network-no-status = <strong>No site status has been reported yet.</strong> A running node reports it automatically, unless reporting is disabled.
-summary-network-ready = <strong>{ $n ->
+summary-network-connected = <strong>{ $n ->
         [one] Its hospital is
        *[other] All { $n } hospitals are
-    } ready.</strong>
+    } connected.</strong> Each task's page shows which are ready for it.
 summary-network-silent = <strong>No contact since { $time }.</strong> The status below dates from then.
 summary-network-site = <strong>{ $n } of { $total } hospitals { $n ->
         [one] needs
@@ -731,7 +732,6 @@ summary-network-certificate = <strong>A certificate expires on { $time }.</stron
 report-withdrawal = Report consent withdrawal
 dismiss = Dismiss …
 reported-at = reported by the network on { $time }
-unavailable = Unavailable
 data-egress = Data egress
 data-egress-hint = from the hospitals' egress logs
 data-sent = Data sent
@@ -782,7 +782,7 @@ egress-failure = { $n ->
 ## networks/macros.html
 
 health-dismissed = Dismissed
-ready = Ready
+connected = Connected
 health-member = Member
 health-silent = No contact
 health-site = { $n ->
@@ -1199,8 +1199,45 @@ steps-of = { $steps ->
        *[other] { $steps } steps
     } per hospital and round, batch size { $records }
 no-spec = The hub does not have this task's spec.
+wait-decision = { $who } has not decided yet.
+wait-approval_expired = { $who } must renew its approval.
+wait-plugin_not_approved = { $who } has not approved the task's plugin.
+wait-no_records = { $who } has not registered records for the task.
+wait-model_missing = { $who } has not fetched the base model.
+wait-policy_refused = { $who } has a policy that forbids the work.
+wait-failed = { $who } failed in its last attempt.
+wait-paused = { $who } has paused the work.
+wait-too_few_hospitals = { $who } has too few hospitals that are ready.
+wait-too_few_networks = { $who } must admit more networks or cancel the task, because too few are left to take part.
+wait-refused = { $who } has refused.
+wait-notice_period = { $who } was admitted too recently to take part.
+wait-no_collateral = { $who } has not deposited enough collateral.
+wait-no_gas = { $who } cannot pay for a round's transactions.
+wait-no_coordinator = { $who } cannot start a round coordinator.
+wait-overdue = { $who } is late with its next step.
+wait-scheduled = { $who } has scheduled a later start.
+wait-not_connected = { $who } cannot be reached.
+wait-working = { $who } is working.
+wait-since = Since { $since } ({ $time })
+party-hospital = The hospital
+party-hub = The hub
+party-chain = The chain
+party-council = The council
+state-offered = Not decided
+state-approved = Approved
+state-refused = Refused
+state-ready = Ready
+state-in_round = In round { $n }
+state-finished = Finished
+state-blocked = Blocked
+state-since = Since { $time }
+decision-offered = Not decided
+decision-approved = Approved, not signed
+decision-refused = Refused
+decision-ready = Signed
+hospitals-hidden = Not visible to other networks
 stage-running = Running
-stage-waiting = Awaiting approvals
+stage-waiting = Waiting
 stage-paused = Paused
 stage-ending = Ending
 stage-cancelled = Cancelled
@@ -1418,7 +1455,7 @@ summary-task-waiting = <strong>{ $n ->
     } must participate before a round can start.</strong>
 summary-task-round = Round { $n } of { $total } is in progress (phase: { $phase }).
 summary-task-scheduled = The task starts automatically on { $time }.
-summary-task-collateral = The task starts once { $n } networks have deposited collateral.
+summary-task-stalled = <strong>The task is not making progress.</strong>
 summary-task-running = The next round starts automatically.
 summary-task-paused = The task is paused after { $n } of { $total } rounds, until the council unpauses it.
 summary-task-ending = The council has cancelled the task. Its last round is still open.
@@ -1468,16 +1505,14 @@ duration = Duration
 warnings = Warnings
 proposals-accepted = { $n } of { $total } proposals accepted
 proposal-not-accepted = The proposal of { $name } was not accepted.
+approved = Approved
+revoked = Revoked
 approved-of = { $n } approved, { $needed } required
 network = Network
 approval = Approval
 points = Points
 collateral = Collateral
-approved = Approved
 in-notice = Joined recently; still in its notice period.
-declined = Declined
-revoked = Revoked
-not-approved = Not approved
 terms = Terms
 number = Number
 terms-digest = Terms digest

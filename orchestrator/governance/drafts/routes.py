@@ -10,9 +10,11 @@ from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
+from contracts.api.tasks import NetworkPartResponse
 from contracts.digests import Digest
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.members.policies import require_operator
+from orchestrator.tasks.lifecycle import load_template_parts, redact_part
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paths import NodeInPath, TaskInPath
@@ -71,6 +73,16 @@ def list_statistics(digest: TaskTemplateInPath, services: ServicesDep) -> ListPa
     """List the counts that each network has reported for a task template. Not paginated."""
     with services.database.read() as unit:
         return ListPage(items=tuple(unit[SpecRepository].list_statistics(digest)), next_cursor=None)
+
+
+@router.get("/task-templates/{digest}/networks")
+def list_template_networks(
+    digest: TaskTemplateInPath, services: ServicesDep, caller: Caller
+) -> ListPage[NetworkPartResponse]:
+    """List which networks and hospitals have agreed or refused to count for a template. Not paginated."""
+    with services.database.read() as unit:
+        parts = load_template_parts(unit, digest)
+    return ListPage(items=tuple(redact_part(each, caller) for each in parts), next_cursor=None)
 
 
 @router.post("/drafts/preview")

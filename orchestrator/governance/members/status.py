@@ -8,7 +8,7 @@ from sqlalchemy import case, select
 import collegium
 from collegium.web.errors import NotFoundError
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
-from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, derive_site_state
+from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress
 from contracts.versions import are_compatible
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -18,6 +18,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.policies import require_operator
 from orchestrator.governance.members.tables import Contact, Site
+from orchestrator.tasks.lifecycle import store_reports
 from orchestrator.web.access.principal import Principal
 
 NO_STATUS = NetworkStatusResponse(last_contact_unix_s=None, certificate_expires_unix_s=None, sites=())
@@ -31,10 +32,10 @@ class StatusService:
     clock: Clock
 
     def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
-        """Replace a network's reported site statuses, record the time of contact, and return the new status.
+        """Replace a network's reported sites and tasks, record the time of contact, and return its status.
 
-        Emits a `sites.reported` event if anything but the jobs' progress changed. The egress summary of a
-        site that no longer shares it is deleted.
+        Emits a `sites.reported` event if anything but the tasks and the jobs' progress changed. The egress
+        summary of a site that no longer shares it is deleted.
 
         Args:
             caller: Must be the network's operator.
@@ -52,6 +53,7 @@ class StatusService:
             before = load_statuses(unit, node).get(node, NO_STATUS)
             jobs = [job.model_dump() for job in status.jobs]
             unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s, jobs, status.version))
+            store_reports(unit, node, status.tasks, now_unix_s)
             known = {site.name: site for site in unit.scalars(select(Site).filter_by(node=node))}
             for reported in status.sites:
                 site = known.pop(reported.name, None) or Site(
@@ -104,7 +106,7 @@ def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, Networ
     only = {} if node is None else {"node": node}
     sites, hub_version = defaultdict(list), collegium.__version__
     for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
-        sites[site.node].append(SiteResponse.from_source(site, state=derive_site_state(site.problem)))
+        sites[site.node].append(SiteResponse.model_validate(site))
     return {
         contact.node: NetworkStatusResponse.from_source(
             contact,

@@ -19,12 +19,13 @@ from orchestrator.governance.members.policies import PolicyService, find_current
 from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, Caller, LargeBodyRoute
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=AuthenticatedRoute)
+report_router = APIRouter(prefix=router.prefix, tags=router.tags, route_class=LargeBodyRoute)
 
 
 class PolicyRequest(Body):
@@ -49,11 +50,11 @@ def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> Netwo
         return load_statuses(unit, node).get(node, NO_STATUS)
 
 
-@router.put("/sites")
+@report_router.put("/sites")
 def report_sites(
     node: NodeInPath, request: NetworkStatus, services: ServicesDep, caller: Caller
 ) -> NetworkStatusResponse:
-    """Report the status of the sites in the operator's own network, replacing the previous report.
+    """Report the status of the sites and tasks in the operator's own network, replacing the previous report.
 
     A running node does this automatically.
     """

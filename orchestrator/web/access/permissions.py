@@ -36,6 +36,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "follow_events": _ALL,
     "get_artifact": _ALL,
     "get_intent": _ALL,
+    "get_lifecycle": _USERS,
     "get_model": _ALL,
     "get_model_card": _ALL,
     "get_model_comparison": _ALL,
@@ -96,6 +97,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_task_draft": _ADMIN,
     "get_template_spec": ("admin", "operator"),
     "list_statistics": _ADMIN,
+    "list_template_networks": _ADMIN,
     "report_statistics": ("operator",),
     # Validation. An operator reports for its own network, and reads the results of all.
     "report_validation": ("operator",),

@@ -1,7 +1,7 @@
 """Queues the contract calls and coordinator runs that are due for each task."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from collegium.web.correlation import new_correlation_id
 from contracts.protocol.phase import Phase
@@ -39,6 +39,7 @@ class Reconciler:
         treasury: The Treasury contract's address. Payments are made only for tasks that use it.
         can_run_round: Returns whether a task's round could run now. Requesting one that cannot would cost
             its nodes.
+        seats: For each task that could request a round, the nodes that the chain accepted at the last check.
     """
 
     database: Database
@@ -47,6 +48,7 @@ class Reconciler:
     starts_coordinators: bool
     treasury: str | None = None
     can_run_round: Callable[[TaskState], bool] | None = None
+    seats: dict[int, tuple[str, ...]] = field(default_factory=dict)
 
     def run_once(self) -> ReconcileResult:
         """Schedule the contract calls and round coordinators that the tasks need to make progress.
@@ -85,7 +87,11 @@ class Reconciler:
         """Return whether the chain would accept the task's next request or advance."""
         if reconciler.may_request_round(task, block_unix_s):
             can_run_round = self.can_run_round is None or self.can_run_round(task)
-            return can_run_round and len(self.reader.seats(task.task)) >= task.terms.min_seats
+            # Only the chain knows whose collateral is too low, which the task's waits report in any case.
+            if can_run_round or task.terms.has_money:
+                self.seats[task.task] = self.reader.seats(task.task)
+            return can_run_round and len(self.seats[task.task]) >= task.terms.min_seats
+        self.seats.pop(task.task, None)
         return task.has_open_round and self.reader.is_due(task.task)
 
     def _plan(

@@ -23,6 +23,7 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
+from orchestrator.worker.waits import WaitTracker
 from tests.bench.gas import measure_default_round
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, FLOWER_KEY, invite, statement
 from tests.support.databases import all_rows
@@ -62,6 +63,7 @@ class MaintenanceRig:
             self.settings, rig.database, rig.clock, rig.artifacts, chain, RELAYER
         )
         rig.worker.reconciler = replace(rig.worker.reconciler, can_run_round=upkeep.may_request)
+        rig.worker.waits = WaitTracker(rig.database, rig.clock, 300, upkeep.get_readiness)
         upkeep.run_due_checks()
         return list(rig.anonymous.get("/readyz").json()["warnings"])
 
@@ -109,40 +111,42 @@ def test_round_waits_for_coordinator_gas_and_nodes_and_reports_which(
     maintenance_rig.run_due_checks()
     rig.start_task()
 
-    def waits_for(fragment: str) -> None:
-        (warning,) = maintenance_rig.run_due_checks()
-        assert fragment in warning
+    def waits_for(fragment: str | None, *causes: str) -> None:
+        warnings = maintenance_rig.run_due_checks()
+        assert [fragment in each for each in warnings] == [True] if fragment else not warnings
         for _ in range(3):
             rig.clock.unix_s += 10
             rig.worker.reconciler.run_once()
             rig.step()
         assert rig.get("/v1/tasks/1/rounds")["items"] == []
+        waits = rig.get("/v1/tasks/1/lifecycle")["waits"]
+        assert [f"{each['name'] or each['party']} {each['cause']}" for each in waits] == list(causes)
 
-    waits_for("SuperLink")
+    waits_for("SuperLink", "hub no_coordinator")
     maintenance_rig.online = {NETWORKS[0].address, RELAYER}
-    waits_for(" 1 of these")
+    absent = sorted(NETWORKS[1:], key=lambda each: each.address)
+    waits_for(None, *(f"{each.name} not_connected" for each in absent))
     maintenance_rig.online, maintenance_rig.rounds_of_gas = everybody, 0
-    waits_for(f"pay {RELAYER}")
+    waits_for(f"pay {RELAYER}", "hub no_gas")
     maintenance_rig.rounds_of_gas = 1000
     maintenance_rig.settings = sound.model_copy(
         update={"coordinator_token_file": tmp_path / "gone" / "token"}
     )
-    waits_for("coordinator's token")
+    waits_for("coordinator's token", "hub no_coordinator")
     maintenance_rig.settings = sound
     assert maintenance_rig.run_due_checks() == []
     rig.worker.reconciler.run_once()
     rig.step_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
 
 
-def test_missing_approvals_are_a_warning_and_not_a_hub_problem(
+def test_missing_approvals_are_a_decision_and_not_a_hub_problem(
     maintenance_rig: MaintenanceRig,
 ) -> None:
     rig = maintenance_rig.rig
     rig.admit_networks()
     rig.execute_create_task()
     rig.step_until(lambda: rig.get("/v1/tasks")["items"])
-    (warning,) = maintenance_rig.run_due_checks()
-    assert " 0 have approved" in warning
+    assert maintenance_rig.run_due_checks() == []
     found = rig.get("/v1/overview")
     assert "approvals" in [each["kind"] for each in found["decisions"]]
     assert "maintenance" not in [each["kind"] for each in found["problems"]]

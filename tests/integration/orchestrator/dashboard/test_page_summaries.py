@@ -174,7 +174,7 @@ def test_how_a_network_is(scenario: Scenario, hub: Hub) -> None:
     page = f"/networks/{AARE}"
     hub.assert_get(page, "network-no-status")
     report_status(hub.services, AARE)
-    hub.assert_get(page, "network-ready", contains=message("summary-network-ready", n=2))
+    hub.assert_get(page, "network-connected", contains=message("summary-network-connected", n=2))
     hub.assert_get(page, "network-member", node=BIRS)
     report_status(hub.services, AARE, days_left=9)
     hub.assert_get(page, "network-certificate", contains="collegium node renew")
@@ -202,7 +202,12 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     scenario.approve(DOUBS)
     hub.assert_get("/tasks/1", "task-scheduled")
     scenario.emit(after_s=600)
-    hub.assert_get("/tasks/1", "task-collateral")
+    scenario.track_waits(seats={TASK: (AARE, BIRS, DOUBS)})
+    hub.assert_get(
+        "/tasks/1", "task-stalled", contains=message("wait-no_collateral", who="Cassarate Care")[-20:]
+    )
+    hub.assert_get("/", "idle", "problems", contains=message("alert-stalled", task=SPEC.name))
+    scenario.track_waits()
     scenario.evaluate(0, 21)
     scenario.train(1)
     hub.assert_get(

@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import get_args
 
 import pytest
 from fastapi import FastAPI
@@ -15,6 +16,7 @@ from fastapi.testclient import TestClient
 from fluent.syntax import ast, parse
 
 from contracts.api.identity import Role
+from contracts.api.lifecycle import Decision, TaskState, WaitCause
 from contracts.digests import sha256_digest
 from contracts.protocol import events
 from contracts.protocol.phase import Phase
@@ -268,10 +270,11 @@ def test_what_holds_a_round_up_is_said(scenario: Scenario, browser: TestClient) 
     assert message("alert-coordinator-detail", detail="out of memory") in visible_text(browser.get("/").text)
     with scenario.database.write() as unit:
         unit.add(FlowerRunRecord(TASK, 1, scenario.time_unix_s, status="running"))
-    scenario.time_unix_s += 700
+    scenario.track_waits(700)
     text = visible_text(browser.get("/").text)
     assert "out of memory" not in text
-    assert message("alert-late", round=1, task=SPEC.name) in text
+    assert message("alert-stalled", task=SPEC.name) in text
+    assert 'data-summary="summary-stalled"' in browser.get("/").text
     assert message("alert-chain") in text
 
 
@@ -406,6 +409,12 @@ def test_both_languages_have_the_same_texts_with_the_same_values() -> None:
         for tag in re.findall(r"<[^>]*>", text)
     }
     assert tags == {"<strong>", "</strong>", "<code>", "</code>"}
+
+
+def test_every_cause_and_state_of_a_task_has_a_text() -> None:
+    families = {"wait": WaitCause, "decision": Decision, "state": TaskState}
+    needed = {f"{prefix}-{each}" for prefix, values in families.items() for each in get_args(values)}
+    assert needed - load_messages("en").keys() == set()
 
 
 def test_templates_have_no_words_of_their_own_and_no_text_is_left_over() -> None:

@@ -41,8 +41,8 @@ def test_network_reports_and_replaces_its_sites(rig: Rig) -> None:
     assert [site["name"] for site in declared.json()["sites"]] == ["clinic a", "clinic b"]
     assert rig.get(SITES) == declared.json()
     put(rig, SITES, {"sites": [{"name": "clinic a", "problem": "not_connected"}]})
-    assert [(site["name"], site["state"]) for site in rig.get(SITES)["sites"]] == [
-        ("clinic a", "unavailable")
+    assert [(site["name"], site["problem"]) for site in rig.get(SITES)["sites"]] == [
+        ("clinic a", "not_connected")
     ]
     assert rig.get(f"/v1/nodes/{OTHER}/sites")["sites"] == []
 
@@ -62,7 +62,7 @@ def test_operator_sees_its_own_network_and_nobody_else_reports_for_it(rig: Rig) 
             assert (response.status_code, response.json()["code"]) == (403, code)
         assert rig.anonymous.put(path, json=body).status_code == 401
     assert rig.auditor.get(SITES).json() == rig.operator(NODE).get(SITES).json()
-    assert rig.get(SITES)["sites"][0]["state"] == "paused"
+    assert rig.get(SITES)["sites"][0]["problem"] == "stopped"
 
 
 def test_concurrent_edits_do_not_overwrite_each_other(rig: Rig) -> None:

@@ -99,9 +99,9 @@ def test_unchanged_report_counts_as_contact_but_not_as_a_change(rig: Rig) -> Non
 
     status = {"sites": [{"name": "a", "problem": "stopped"}, {"name": "b"}]}
     sites = rig.operator(NODE).put(SITES, json=status).json()["sites"]
-    assert [(site["state"], site["since_unix_s"] - first_unix_s) for site in sites] == [
-        ("paused", 300),
-        ("ready", 0),
+    assert [(site["problem"], site["since_unix_s"] - first_unix_s) for site in sites] == [
+        ("stopped", 300),
+        (None, 0),
     ]
     assert rig.get(EGRESS)["items"] == [], "b shares its summary no more"
     rig.operator(NODE).put(SITES, json=status | {"certificate_expires_unix_s": 7})

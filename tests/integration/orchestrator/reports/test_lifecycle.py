@@ -1,0 +1,253 @@
+"""A task's life cycle at the hub: each party's state, and for whom the task waits, why and since when."""
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+from sqlalchemy import select
+
+from collegium.access.audit_log import AuditLogRow
+from contracts.api.lifecycle import MAX_SITES, MAX_TASKS, MAX_WAITS, NetworkTask
+from contracts.api.tasks import LifecycleResponse
+from contracts.protocol import events
+from contracts.protocol.phase import Phase
+from orchestrator.chain.ports import ChainError
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.rpc_health.tables import EndpointHealth
+from orchestrator.database.tables import Lease
+from orchestrator.events.tables import StreamRow
+from orchestrator.identity.tokens import TokenService
+from orchestrator.rounds.flower.tables import FlowerRunRecord
+from orchestrator.rounds.tables import AbsenceNote
+from orchestrator.tasks.tables import TaskReport
+from orchestrator.worker.waits import OVERDUE_S, Readiness, WaitTracker
+from tests.support.dashboard_scenario import (
+    AARE,
+    BIRS,
+    CASSARATE,
+    DOUBS,
+    NAMES,
+    SPEC,
+    STUCK_AFTER_S,
+    TASK,
+    TERMS,
+    Scenario,
+    create_test_app,
+    digest,
+    signed_in_client,
+)
+from tests.support.dashboard_showcase import add_task_template, build_task_report
+from tests.support.databases import statements
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS
+
+
+@dataclass
+class Hub:
+    scenario: Scenario
+    app: FastAPI
+
+    def client(self, node: str | None = None) -> TestClient:
+        tokens = TokenService(self.scenario.database, self.scenario)
+        token = tokens.issue("operator" if node else "admin", "test", node=node)
+        return TestClient(self.app, headers={"Authorization": f"Bearer {token}"})
+
+    def put(self, node: str, *tasks: NetworkTask) -> int:
+        body = {"sites": [], "tasks": [each.model_dump(mode="json") for each in tasks]}
+        return self.client(node).put(f"/v1/nodes/{node}/sites", json=body).status_code
+
+    def report(self, node: str, decision: str, hospitals: dict[str, str], **changes: object) -> None:
+        assert self.put(node, build_task_report(self.scenario, node, decision, hospitals, **changes)) == 200
+
+    def read(self, node: str | None = None) -> LifecycleResponse:
+        return LifecycleResponse.model_validate(self.client(node).get("/v1/tasks/1/lifecycle").json())
+
+    def waits(self, after_s: int = 2) -> set[str]:
+        self.scenario.track_waits(after_s)
+        return {f"{(each.name or each.party).split()[0]} {each.cause}" for each in self.read().waits}
+
+    def events(self, kind: str) -> list[dict[str, Any]]:
+        with self.scenario.database.read() as unit:
+            return list(unit.scalars(select(StreamRow.facts).filter_by(kind=kind)))
+
+
+@pytest.fixture
+def hub(scenario: Scenario) -> Hub:
+    return Hub(scenario, create_test_app(scenario))
+
+
+def test_each_network_is_awaited_for_its_own_reason_until_enough_have_signed(
+    scenario: Scenario, hub: Hub
+) -> None:
+    scenario.set_up_task(approved=(AARE,), min_seats=3, voters=3)
+    assert hub.waits() == {"Birs decision", "Cassarate decision", "Doubs decision"}
+    hub.report(BIRS, "approved", {"East": "ready", "West": "approved no_records"})
+    hub.report(CASSARATE, "refused", {})
+    assert hub.waits() == {"Birs too_few_hospitals", "Doubs decision"}
+    assert [each.decision for each in hub.read().networks] == ["ready", "approved", "refused", "offered"]
+
+    assert hub.client(DOUBS).put(f"/v1/tasks/1/refusals/{DOUBS}", json={"reason": "No data"}).is_success
+    refusals = {"council too_few_networks", "Cassarate refused", "Doubs refused"}
+    assert hub.waits() == {"Birs too_few_hospitals", *refusals}
+    assert [hub.read(node).networks[3].reason for node in (None, DOUBS, BIRS)] == ["No data", "No data", None]
+
+    hub.report(DOUBS, "approved", {"East": "ready", "West": "refused"})
+    assert hub.waits() == {"Birs too_few_hospitals", "Doubs working"}
+    assert hub.waits(OVERDUE_S) == {"Birs too_few_hospitals", "Doubs overdue"}
+    for node in (BIRS, DOUBS):
+        scenario.approve(node)
+    assert hub.waits() == {"hub working"}
+    assert hub.waits(OVERDUE_S) == {"hub overdue"}
+    hub.report(DOUBS, "ready", {"East": "ready"})
+    scenario.emit(events.Revoked(TASK, DOUBS, 1, 0, "0x"))
+    assert hub.waits() == refusals
+
+
+def test_a_round_waits_for_those_who_work_and_says_why_the_others_do_not(
+    scenario: Scenario, hub: Hub
+) -> None:
+    scenario.set_up_task()
+    scenario.request(1)
+    assert hub.waits() == {"chain working"}
+    scenario.draw(1)
+    hub.report(AARE, "ready", {"East": "ready", "West": "ready not_connected", "North": "refused"})
+    assert hub.waits() == {"Aare working", "Cassarate working", "Doubs working"}
+    own = hub.read(AARE)
+    assert own.round == 1
+    assert [(each.state, each.obstacle) for each in own.networks[0].hospitals or ()] == [
+        ("in_round", None),
+        ("refused", None),
+        ("in_round", "not_connected"),
+    ]
+
+    waits = [
+        {"party": "hospital", "name": "Aare West", "cause": "not_connected", "since_unix_s": 1},
+        {"party": "network", "name": "another", "cause": "too_few_hospitals", "since_unix_s": 1},
+    ]
+    hub.report(AARE, "ready", {"East": "ready", "West": "ready not_connected"}, waits=waits)
+    scenario.readiness = Readiness(online=(AARE, DOUBS))
+    with scenario.database.write() as unit:
+        unit.add(AbsenceNote(TASK, 1, Phase.TRAINING, DOUBS, "inner_failed", scenario.time_unix_s))
+        unit.add(FlowerRunRecord(TASK, 1, scenario.time_unix_s, status="lost"))
+    assert hub.waits() == {"Aare too_few_hospitals", "Cassarate not_connected", "Doubs failed", "hub failed"}
+    assert {each.since_unix_s for each in hub.read().waits} == {scenario.time_unix_s}
+    assert "Aare West" in hub.read().model_dump_json()
+    assert "Aare West" not in hub.read(BIRS).model_dump_json()
+    browser = signed_in_client(scenario, hub.app, "operator", BIRS)
+    for path in ("/", "/tasks/1", "/tasks/1/rounds/1"):
+        page = browser.get(path).text
+        assert ('data-wait="network-too_few_hospitals"' in page, "Aare West" in page) == (True, False), path
+
+    scenario.propose(1, AARE)
+    assert not [each for each in hub.read().waits if each.name == NAMES[AARE]], "even before the worker looks"
+    hub.waits(TERMS.training_s)
+    assert "hub overdue" in hub.waits(OVERDUE_S)
+
+
+def test_a_pause_a_stopped_worker_and_the_end(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(not_before_unix_s=scenario.time_unix_s + 1000)
+    hub.report(AARE, "ready", {"East": "ready paused", "West": "refused"})
+    assert hub.waits() == hub.waits(STUCK_AFTER_S) == {"council scheduled"}
+    assert hub.events("task.stuck") == []
+    scenario.emit(events.TaskPauseChanged(TASK, True))
+    assert hub.waits() == {"council paused"}
+    with scenario.database.write() as unit:
+        unit.add(Lease("worker", 1, scenario.time_unix_s + 15))
+        unit.add(EndpointHealth("RPC endpoint", 1, seen_unix_s := scenario.time_unix_s, None))
+    scenario.time_unix_s += 31
+    assert [(each.party, each.cause, each.since_unix_s) for each in hub.read().waits] == [
+        ("hub", "not_connected", seen_unix_s),
+        ("council", "paused", seen_unix_s),
+    ]
+    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    assert hub.put(AARE) == 200
+    ended = hub.read()
+    assert ended.waits == ()
+    assert [(each.state, each.obstacle) for each in ended.networks[0].hospitals or ()] == [
+        ("finished", None),
+        ("refused", None),
+    ]
+
+
+def test_a_wait_keeps_its_start_and_is_announced_once_across_restarts(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(approved=(AARE, BIRS, CASSARATE))
+    with scenario.database.write() as unit:
+        unit[NameRepository].set_name(DOUBS, "<not a name>")
+    scenario.track_waits()
+    wait = {"party": "network", "name": DOUBS, "cause": "decision", "since_unix_s": scenario.time_unix_s}
+    for after_s, announced in ((STUCK_AFTER_S - 1, []), (1, [wait]), (STUCK_AFTER_S, [wait])):
+        scenario.time_unix_s += after_s
+        WaitTracker(scenario.database, scenario, STUCK_AFTER_S).run_once({})
+        assert [each.model_dump() for each in hub.read().waits] == [wait]
+        assert hub.events("task.stuck") == announced
+    assert hub.events("task.waiting") == [{"waits": 1}]
+
+
+def test_worker_reports_a_chain_that_it_cannot_reach(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail() -> None:
+        raise ChainError("down")
+
+    rig = Rig(tmp_path)
+    rig.start_task()
+    rig.round_in("training")
+    rig.worker.waits = WaitTracker(rig.database, rig.clock, STUCK_AFTER_S)
+    with rig.database.write() as unit:
+        unit.add(EndpointHealth("RPC endpoint", None, rig.clock.unix_s, "it does not respond"))
+    monkeypatch.setattr(rig.chain, "head", fail)
+    with pytest.raises(ChainError):
+        rig.worker.run_once()
+    wait = rig.make_node_client(NETWORKS[0].address).lifecycle(1).waits[0]
+    rig.close()
+    assert (wait.party, wait.cause) == ("chain", "not_connected")
+
+
+def test_reports_and_reads_are_cheap_and_leave_the_audit_log_alone(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.train(1)
+    operator, reports = hub.client(AARE), []
+    for decision in ("offered", "approved", "ready"):
+        task = build_task_report(scenario, AARE, decision, {"East": decision}).model_dump(mode="json")
+        assert operator.put(f"/v1/nodes/{AARE}/sites", json={"sites": [], "tasks": [task]}).is_success
+        with statements(scenario.database) as sent:
+            reports.append(
+                operator.get("/v1/tasks/1/lifecycle").json()["networks"][0]["hospitals"][0]["state"]
+            )
+        assert len(sent) <= 12
+    assert reports == ["offered", "approved", "in_round"]
+    with scenario.database.read() as unit:
+        assert unit.count(AuditLogRow) == 0
+
+
+def test_the_largest_report_is_accepted_and_what_is_left_out_is_deleted(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    hospitals = {f"{number:090}": "approved plugin_not_approved" for number in range(MAX_SITES)}
+    waits = [{"party": "hospital", "name": "n" * 100, "cause": "failed", "since_unix_s": 1}] * MAX_WAITS
+    tasks = [
+        build_task_report(scenario, AARE, "offered", hospitals, waits=waits, spec_digest=digest(str(number)))
+        for number in range(MAX_TASKS)
+    ]
+    assert hub.put(AARE, *tasks) == 200
+    assert hub.read().networks[0].hospitals == (), "task 1 has another spec"
+    assert hub.put(AARE, tasks[0], tasks[0]) == 422
+    assert hub.put(AARE, tasks[0]) == 200
+    with scenario.database.read() as unit:
+        assert unit.count(TaskReport) == 1
+
+
+def test_a_template_shows_who_has_agreed_or_refused_to_count(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    add_task_template(scenario)
+    hub.report(AARE, "approved", {"East": "ready", "West": "refused"}, task=None)
+    hub.report(BIRS, "refused", {}, task=None)
+    parts = hub.client().get(f"/v1/task-templates/{SPEC.digest}/networks").json()["items"]
+    assert [each["decision"] for each in parts] == ["approved", "refused", "offered", "offered"]
+    assert [each["state"] for each in parts[0]["hospitals"]] == ["ready", "refused"]
+    assert hub.read().networks[0].hospitals == (), "the task with the same spec is separate"
+    form = {"step": "training", "go": "back", "draft": json.dumps({"task_template": SPEC.digest})}
+    page = signed_in_client(scenario, hub.app, "admin").post("/tasks/new", data=form).text
+    assert f'id="counts-{BIRS}" data-decision="refused"' in page
+    assert 'data-state="refused"' in page
