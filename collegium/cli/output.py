@@ -6,7 +6,7 @@ envelope: `{"ok": true, "data": ...}` or `{"ok": false, "error": {"code": ..., "
 
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from html import escape
@@ -70,6 +70,9 @@ class CommandResult:
 
     data: Mapping[str, Any]
     text: str
+
+
+_Command = TypeVar("_Command", bound=Callable[..., CommandResult])
 
 
 def print_json(envelope: Mapping[str, object]) -> None:
@@ -160,6 +163,13 @@ def _notebook_bar() -> Iterator[Callable[[str, int, int], None]]:
         handle.update({"text/plain": ""}, raw=True)
 
 
+def join_results(results: Sequence[CommandResult]) -> CommandResult:
+    """Return the only result of a command that takes several subjects, or else all of them as `items`."""
+    if len(results) == 1:
+        return results[0]
+    return CommandResult({"items": [each.data for each in results]}, "\n".join(each.text for each in results))
+
+
 def list_result(items: Iterable[Item], format_item: Callable[[Item], str], if_empty: str) -> CommandResult:
     """Build the result of a `list` command: one line per item. Prints `if_empty` on stderr if there are none.
 
@@ -224,9 +234,17 @@ class CommandGroup(typer.Typer):
         self.add_typer(group)
         return group
 
-    def result_command(self, name: str) -> Callable[[Callable[..., CommandResult]], object]:
-        """Return a decorator that wraps a function with `result_command` and registers it as `name`."""
-        return lambda command: self.command(name)(result_command(command, self._translate_errors))
+    def result_command(self, name: str) -> Callable[[_Command], _Command]:
+        """Return a decorator that registers a function as `name`, wrapped with `result_command`.
+
+        The function itself is returned unchanged, so that another command can call it.
+        """
+
+        def register(command: _Command) -> _Command:
+            self.command(name)(result_command(command, self._translate_errors))
+            return command
+
+        return register
 
 
 @contextmanager

@@ -16,11 +16,9 @@ from collegium.cli.output import print_status
 from collegium.machine.api.app import DoctorReport, Health, Id, MachineApi
 from collegium.machine.api.jobs import ProgressCallback
 from collegium.machine.api.routing import (
-    FILE_BODY,
     FILE_RESPONSE,
     Context,
     ContextDep,
-    SmallFile,
     create_routers,
 )
 from collegium.machine.api.store import ApiStore, Job
@@ -34,14 +32,15 @@ from contracts.api.base import ListPage
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import Digest
-from deploy.node.operations import HospitalSummary, Node, NodeOverview, TaskReview, TaskSummary
-from deploy.node.setup import certify, get_members_folder
+from deploy.node.operations import HospitalSummary, Node, NodeOverview, TaskReview, TaskSummary, serve_invites
+from deploy.node.setup import get_members_folder
 from tier_global.cli.doctor import run_service_checks
 from tier_global.cli.hub_link import request_token
 from tier_global.cli.settings import open_settings
 from tier_global.node.status import NodeStatus, read_status
 from tier_global.supernode.message_sandbox import build_node_sandbox
 from tier_local.network import SiteName
+from tier_local.provisioning.invites import MAX_LIFETIME_S, HospitalInvite
 
 read, operate, policy = create_routers()
 
@@ -118,29 +117,23 @@ def list_hospitals(node: NodeDep, paging: PagingDep) -> ListPage[HospitalSummary
 
 @policy.put("/v1/hospitals/{name}", status_code=HTTPStatus.NO_CONTENT)
 def put_hospital(name: NamePath, body: HospitalRequest, node: NodeDep, context: ContextDep) -> None:
-    """Add a hospital, or change its approved policy. It can connect once it is certified."""
+    """Add a hospital, or change its approved policy. It needs an invite to connect."""
     context.audit(body.model_dump_json(exclude_unset=True))
     node.put_hospital(name, body.model_dump(exclude_unset=True))
 
 
-@policy.post("/v1/hospitals/{name}/certificate", openapi_extra=FILE_BODY, **FILE_RESPONSE)
-def certify_hospital(
+@policy.post("/v1/hospitals/{name}/invite")
+def invite_hospital(
     name: NamePath,
-    fingerprint: Annotated[
-        str,
-        Query(
-            pattern="^[0-9a-fA-F]{64}$",
-            description="The fingerprint of the hospital's key, obtained by telephone.",
-            examples=["9f86d081" * 8],
-        ),
-    ],
-    certificate_request: SmallFile,
-    context: ContextDep,
-) -> Response:
-    """Sign a hospital's certificate request. The server refuses the hospital's previous key at once."""
-    with lock_setup_folder(context.settings_file.parent):
-        signed, _ = certify(context.settings_file, name, certificate_request, fingerprint)
-    return Response(signed, media_type="application/octet-stream")
+    node: NodeDep,
+    ttl_s: Annotated[int, Query(ge=60, le=MAX_LIFETIME_S, description="The invite's lifetime.")] = 259_200,
+) -> HospitalInvite:
+    """Add a hospital if it is new, and create the secret invite with which it joins or renews its key.
+
+    This revokes the hospital's earlier invite. Its current key works until the new invite is used.
+    """
+    with lock_setup_folder(node.config.file.parent):
+        return node.invite_hospital(name, ttl_s)
 
 
 @policy.delete("/v1/hospitals/{name}", status_code=HTTPStatus.NO_CONTENT)
@@ -294,7 +287,7 @@ def _read_startup_settings(file: Path) -> object:
 
 def _revoke_unlisted(file: Path) -> None:
     for name in Node.load(file).revoke_unlisted_hospitals():
-        print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, certify it again")
+        print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, invite it again")
         ApiStore(file).audit_command(f"remove hospital {name}, which {file.name} no longer lists")
 
 
@@ -311,4 +304,5 @@ API = MachineApi(
     _read_startup_settings,
     _read_health,
     _revoke_unlisted,
+    run_in_background=serve_invites,
 )

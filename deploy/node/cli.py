@@ -2,11 +2,13 @@
 
 import os
 import socket
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.cli.output import (
     CommandGroup,
     CommandResult,
@@ -20,10 +22,11 @@ from tier_global.cli import main
 from tier_global.cli.common import OwnerKeyOption
 
 if TYPE_CHECKING:
+    from contracts.protocol.invite import Invite
     from deploy.node.operations import Node
 
 app = CommandGroup(translate_errors, help=main.app.info.help)
-hospital_app = app.add_group("hospital", "List, add and remove the network's hospitals.")
+hospital_app = app.add_group("hospital", "List, invite and remove the network's hospitals.")
 NameArgument = Annotated[str, typer.Argument(help="Name of the hospital.")]
 
 
@@ -59,7 +62,6 @@ def init(
     from collegium.http.ca_bundle import CA_VARIABLE
     from collegium.machine.commands import chown_subfolder, make_folder, option_or_prompt, run_as_owner
     from collegium.machine.installation import Installation
-    from contracts.protocol.invite import InvalidInviteError, Invite
     from deploy.node import setup
     from deploy.node.units import render_node_units
     from tier_global.cli.settings import settings_as_owner
@@ -71,11 +73,7 @@ def init(
     server_user = server_user or ("collegium-server" if installation.is_system_install else None)
     parsed_invite = options = None
     if invite is not None or not (home / setup.ENROLMENT_FILE).exists():
-        file = Path(option_or_prompt(invite, "--invite", "the invite file"))
-        try:
-            parsed_invite = Invite.parse(_read_checked(file))
-        except InvalidInviteError as error:
-            raise bad_input(f"{file}: {error}") from None
+        parsed_invite = _read_invite(Path(option_or_prompt(invite, "--invite", "the invite file")))
     if installation.is_new:
         names = site or option_or_prompt(None, "--site", "the hospitals' names, separated by spaces").split()
         prompt = "the host name at which the hospitals reach this machine"
@@ -115,23 +113,38 @@ def init(
     lines = [
         *installation.finish(units, config.proxy_url, config.api),
         "Back up its keys with `collegium node backup`.",
-        "",
-        f"The hub's admin will call you about enrolment {summary.enrolment}. Read out this check number:",
-        f"  {summary.check_number}",
-        "",
-        "Compare this with a member of the council, by telephone and not through the hub:",
-        f"  network         {summary.network}",
-        f"  enrolment       {summary.enrolment}",
-        f"  your account    {summary.address}",
-        f"  signing key     {summary.signer}",
-        f"  council         {summary.council}",
-        f"  sha256sum of deployment.json  {summary.deployment_sha256}",
+        *_describe_enrolment(vars(summary)),
     ]
     if summary.ca_fingerprint:
-        lines += ["", "Tell your hospitals the CA fingerprint:", f"  {summary.ca_fingerprint}"]
+        lines += ["", "Invite each hospital with `collegium node hospital invite NAME --out FILE`."]
     lines += installation.describe_next_steps()
     service = {"api_url": config.api.url if config.api else None, "has_proxy": config.proxy_url is not None}
     return CommandResult({**vars(summary), **service, "config": str(settings_file)}, "\n".join(lines))
+
+
+def _describe_enrolment(summary: Mapping[str, object]) -> list[str]:
+    return [
+        "",
+        f"The hub's admin will call you about enrolment {summary['enrolment']}. Read out this check number:",
+        f"  {summary['check_number']}",
+        "",
+        "Compare this with a member of the council, by telephone and not through the hub:",
+        f"  network         {summary['network']}",
+        f"  enrolment       {summary['enrolment']}",
+        f"  your account    {summary['address']}",
+        f"  signing key     {summary['signer']}",
+        f"  council         {summary['council']}",
+        f"  sha256sum of deployment.json  {summary['deployment_sha256']}",
+    ]
+
+
+def _read_invite(file: Path) -> "Invite":
+    from contracts.protocol.invite import InvalidInviteError, Invite
+
+    try:
+        return Invite.parse(_read_checked(file))
+    except InvalidInviteError as error:
+        raise bad_input(f"{file}: {error}") from None
 
 
 def _read_checked(file: str | Path) -> str:
@@ -141,41 +154,6 @@ def _read_checked(file: str | Path) -> str:
 
     require_root_only(Path(file))
     return read_text(Path(file))
-
-
-@app.result_command("certify")
-def certify(
-    hospital: Annotated[str, typer.Argument(help="Name of the hospital; it must match the request.")],
-    request: Annotated[Path, typer.Option(help="Certificate request that the hospital sent.")],
-    fingerprint: Annotated[
-        str, typer.Option(help="Fingerprint of the hospital's key, obtained by telephone.")
-    ],
-    config: ConfigOption = None,
-) -> CommandResult:
-    """Sign a hospital's certificate request. The result is written next to it; neither file is secret.
-
-    From now on, the server refuses any earlier key of this hospital.
-    """
-    from collegium.machine.commands import run_as_owner
-    from collegium.system.files import atomic_write
-    from collegium.system.settings_file import find_settings
-    from deploy.node import setup
-    from tier_local.provisioning.provision import SIGNED_SUFFIX
-
-    file, request_bytes = find_settings("node", config), request.read_bytes()
-
-    def sign() -> tuple[bytes, str]:
-        result = setup.certify(file, hospital, request_bytes, fingerprint)
-        audit_command(file, f"certify hospital {hospital} with key {fingerprint}")
-        return result
-
-    signed, ca_fingerprint = run_as_owner(file.parent, tuple[bytes, str], sign)
-    out = request.with_name(hospital + SIGNED_SUFFIX)
-    atomic_write(out, signed)
-    return CommandResult(
-        {"signed_file": str(out), "ca_fingerprint": ca_fingerprint},
-        f"send {out} to {hospital}, which puts it next to its hospital.toml",
-    )
 
 
 @app.result_command("renew")
@@ -256,14 +234,79 @@ def fetch_plugin(
 
 @hospital_app.result_command("list")
 def list_hospitals(config: ConfigOption = None) -> CommandResult:
-    """List the hospitals, with their connection and version."""
-    hospitals = _open_node(config).read_overview().hospitals
-    lines = []
+    """List the hospitals, with their connection, version and key, and show the CA's fingerprint."""
+    from tier_local.network import Network
+    from tier_local.provisioning.kit import Kit, hash_certificate, read_certificate
+
+    node = _open_node(config)
+    hospitals, lines, ca = node.read_overview().hospitals, [], None
     for each in hospitals:
         absence = "not connected" if each.key_fingerprint else "not certified"
-        state = f"connected, version {each.version}" if each.is_connected else absence
-        lines.append(f"{each.name}  {state}" + (", validates only" if each.validates_only else ""))
-    return CommandResult({"items": [each.model_dump() for each in hospitals]}, "\n".join(lines))
+        facts = (
+            f"connected, version {each.version}" if each.is_connected else absence,
+            "validates only" if each.validates_only else None,
+            "has an unused invite" if each.invite_expires_unix_s else None,
+            each.key_fingerprint and f"key {each.key_fingerprint}",
+        )
+        lines.append(f"{each.name}  {', '.join(filter(None, facts))}")
+    if (admin_kit := Network.read(node.config.file).admin_kit) is not None:
+        ca = hash_certificate(read_certificate(Kit.load(admin_kit).root_certificate_file))
+        lines.append(f"The network's CA is {ca}")
+    data = {"items": [each.model_dump() for each in hospitals], "ca_fingerprint": ca}
+    return CommandResult(data, "\n".join(lines))
+
+
+@hospital_app.result_command("invite")
+def invite_hospital(
+    name: NameArgument,
+    out: Annotated[Path, typer.Option(help="New file for the invite, readable only by you.")],
+    expires_in: Annotated[str, lifetime_option("the invite")] = "72h",
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Sign the hospital's request here, instead of in the node's API.")
+    ] = False,
+    config: ConfigOption = None,
+) -> CommandResult:
+    """Add a hospital if it is new, and create the secret invite with which it joins or renews its key.
+
+    This revokes the hospital's earlier invite. Its current key works until the new invite is used.
+    """
+    from collegium.machine.commands import run_as_owner
+    from collegium.machine.errors import ConflictError
+    from collegium.system.files import atomic_write
+    from collegium.system.settings_file import find_settings
+    from deploy.node.operations import Node, serve_invites
+    from deploy.node.setup import get_members_folder
+    from tier_local.provisioning.invites import MAX_LIFETIME_S, HospitalInvite, read_invites
+
+    file, lifetime_s = (
+        find_settings("node", config),
+        parse_lifetime_s(expires_in, f"{MAX_LIFETIME_S // 3600}h"),
+    )
+    if out.exists():
+        raise bad_input(f"{out} already exists; choose a new file for the invite", "bad_file")
+
+    def create() -> HospitalInvite:
+        if (node := Node.load(file)).config.api is None and not wait:
+            raise bad_input(
+                "the node has no API that could sign the hospital's request: pass --wait", "no_api"
+            )
+        created = node.invite_hospital(name, lifetime_s)
+        audit_command(file, f"invite hospital {name}")
+        return created
+
+    invite = run_as_owner(file.parent, HospitalInvite, create)
+    atomic_write(out, invite.model_dump_json(indent=2).encode(), is_private=True)
+    data = {"file": str(out), "expires_unix_s": int(invite.expires.timestamp())}
+    text = f"send {out} to {name} over a confidential channel; it works once, and expires in {expires_in}"
+    if not wait:
+        return CommandResult(data, text)
+    print_status(text)
+    node = _open_node(file)
+    serve_invites(file, lambda: name not in node.list_open_invites())
+    issued = read_invites(get_members_folder(node.config)).get(name)
+    if issued is None or issued.signed is None:
+        raise ConflictError("the invite has expired or was revoked: create another", "not_certified")
+    return CommandResult(data, f"{name} is certified")
 
 
 @hospital_app.result_command("add")
@@ -282,7 +325,7 @@ def add_hospital(
     given = {"policy_digest": policy_digest, "validates_only": validates_only}
     node.put_hospital(name, {key: value or None for key, value in given.items() if value is not None})
     audit_command(node.config.file, f"put hospital {name}")
-    return CommandResult({"name": name}, f"{name} is listed; it can connect after `collegium node certify`")
+    return CommandResult({"name": name}, f"{name} is listed; it needs an invite to connect")
 
 
 @hospital_app.result_command("remove")

@@ -21,6 +21,7 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.factory import list_database_files
 from tier_global.supernode.supervisor import is_running
 from tier_local.network import Network
+from tier_local.provisioning.invites import read_invites, revoke_invite
 from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.provisioning.members import edit_members
 from tier_local.runners.participant import upgrade_kit
@@ -60,6 +61,9 @@ def finish_restore(file: Path, _old_folder: Path) -> None:
 
     def share_members() -> None:
         with edit_members(folder := get_members_folder(config)):
+            # They may have been used or revoked since the backup.
+            for name in read_invites(folder):
+                revoke_invite(folder, name)
             if folder.is_relative_to(home):
                 folder.parent.chmod(0o711)
 

@@ -5,6 +5,7 @@ Signing, checks and downloads are those of the node's other commands, in ``tier_
 
 import os
 import tempfile
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,10 +16,11 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import BaseModel, Field
 
 import collegium
-from collegium.cli.output import CommandError, bad_input
+from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.client.artifacts import download
+from collegium.machine.api.store import ApiStore
 from collegium.machine.commands import REFUSALS_FOLDER, validate_input
-from collegium.machine.errors import ConflictError, NotFoundError
+from collegium.machine.errors import ConflictError, NotFoundError, translate_errors
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.files import locked_folder, sync_folder
 from collegium.system.settings_file import update_setting
@@ -28,10 +30,11 @@ from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.digests import is_digest
 from contracts.protocol.messages import Approval, Revocation
 from contracts.protocol.views import EndReason
+from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from contracts.validation.results import Validation
-from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address
+from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address, require_ca_folder
 from tier_global.cli.doctor import run_node_checks
 from tier_global.cli.hub_link import (
     connect_hub,
@@ -54,7 +57,8 @@ from tier_global.node.factory import (
 )
 from tier_global.supernode.supervisor import is_running, needs_restart
 from tier_local.network import Network
-from tier_local.provisioning.connection import ConnectionFailedError
+from tier_local.provisioning import invites, provision
+from tier_local.provisioning.connection import ClientGreeting, ConnectionFailedError, connect_to_server
 from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit
 from tier_local.provisioning.kit_checks import probe_server
 from tier_local.provisioning.members import edit_members, read_members
@@ -63,6 +67,7 @@ from tier_local.runners.commands import collect_statistics
 from tier_local.runners.network_status import find_earliest_expiry
 
 _NEXT_KEY_FILE = "next.key"
+_INVITE_POLL_S = 2.0
 
 NodeProblem = Literal["too_few_hospitals", "server_unreachable", "not_running"]
 
@@ -73,6 +78,7 @@ class HospitalSummary(BaseModel):
     name: Annotated[str, Field(examples=["hospital-1"])]
     policy_digest: str | None
     key_fingerprint: str | None
+    invite_expires_unix_s: Annotated[int | None, Field(description="Set while it has an unused invite.")]
     validates_only: bool
     is_connected: bool
     version: str | None
@@ -140,11 +146,13 @@ class Node:
                 problems.append("server_unreachable")
             versions = greeting.sites if greeting else {}
             expires_unix_s = find_earliest_expiry(kit, certificate)
+        invited = self.list_open_invites()
         hospitals = [
             HospitalSummary(
                 name=site.name,
                 policy_digest=site.policy_digest,
                 key_fingerprint=keys.get(site.name),
+                invite_expires_unix_s=invited.get(site.name),
                 validates_only=site.validates_only,
                 is_connected=versions.get(site.name) is not None,
                 version=versions.get(site.name),
@@ -173,8 +181,40 @@ class Node:
             sites[name] = {field: value for field, value in site.items() if value is not None}
             self._write_sites(sites)
 
+    def invite_hospital(self, name: str, lifetime_s: int) -> invites.HospitalInvite:
+        """Add a hospital to `sites` if it is missing, and create its invite. The caller holds the lock."""
+        config, sites = self.config, self._read_sites()
+        network, ca_folder = Network.read(config.file).name, require_ca_folder(config)
+        check_site_name(name)
+        if name == provision.read_server_address(ca_folder)[0]:
+            raise bad_input(f"{name} is the server's host name: choose another name")
+        if name not in sites:
+            self._write_sites(sites | {name: {"name": name}})
+        return invites.create_invite(ca_folder, get_members_folder(config), network, name, lifetime_s)
+
+    def list_open_invites(self) -> dict[str, int]:
+        """Return when each unused invite expires, by the hospital's name."""
+        issued = invites.read_invites(get_members_folder(self.config))
+        return {name: invite.expires_unix_s for name, invite in issued.items() if invite.is_open}
+
+    def certify_invited_hospital(self) -> str | None:
+        """Sign the next invited hospital's request at the server, if any, and return a line for the log."""
+        config = self.config
+        if not self.list_open_invites() or (admin_kit := Network.read(config.file).admin_kit) is None:
+            return None
+        connection, reply = connect_to_server(Kit.load(admin_kit), ClientGreeting(purpose="invite"))
+        connection.close()
+        if (sent := reply.request) is None or sent.name not in self.list_open_invites():
+            return None
+        with lock_setup_folder(config.file.parent):
+            if sent.name not in self._read_sites():
+                raise NotFoundError(f"{sent.name} is not a hospital of this network")
+            key = invites.accept_request(require_ca_folder(config), get_members_folder(config), sent)
+        ApiStore(config.file).audit_command(f"certify hospital {sent.name} with key {key}")
+        return f"{sent.name} has used its invite for the key {key}"
+
     def remove_hospital(self, name: str) -> None:
-        """Revoke a hospital's key, which disconnects it, and take it out of `sites`.
+        """Revoke a hospital's invite and key, which disconnects it, and take it out of `sites`.
 
         Raises:
             NotFoundError: The hospital is unknown.
@@ -183,6 +223,7 @@ class Node:
         check_site_name(name)
         with lock_setup_folder(self.config.file.parent):
             with edit_members(get_members_folder(self.config)) as members:
+                invites.revoke_invite(get_members_folder(self.config), name)
                 key = members.pop(name, None)
             sites = self._read_sites()
             if sites.pop(name, None) is None and key is None:
@@ -207,6 +248,8 @@ class Node:
             unlisted = [name for name in members if name not in listed and NODE_NAME_MARKER not in name]
             for name in unlisted:
                 del members[name]
+            for name in invites.read_invites(folder).keys() - listed:
+                invites.revoke_invite(folder, name)
         return unlisted
 
     def count_tasks(self) -> int:
@@ -360,3 +403,17 @@ class Node:
     def _write_sites(self, sites: dict[str, dict[str, Any]]) -> None:
         validate_input(Network, self.config.network | {"sites": list(sites.values())})
         update_setting(self.config.file, "sites", list(sites.values()), table="network")
+
+
+def serve_invites(file: Path, is_done: Callable[[], bool] = lambda: False) -> None:
+    """Certify invited hospitals as their requests arrive, until `is_done`. Prints each result or failure."""
+    previous = None
+    while not is_done():
+        try:
+            with translate_errors():
+                message = Node.load(file).certify_invited_hospital()
+        except CommandError as error:
+            message = f"invited hospitals cannot be certified: {sanitize_line(str(error))}"
+        if message not in (None, previous):
+            print_status(previous := str(message))
+        time.sleep(_INVITE_POLL_S)

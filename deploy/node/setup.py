@@ -32,7 +32,6 @@ from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
 from tier_global.node.factory import connect_chain, is_hub_endpoint, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_local.errors import InvalidInputError
 from tier_local.network import Network
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
@@ -151,34 +150,34 @@ def load_checked_config(file: Path) -> NodeConfig:
     return config
 
 
-def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
-    """Sign a hospital's certificate request with the network's CA, after checking its name and fingerprint.
+def certify_local_hospital(settings_file: Path, hospital_file: Path) -> None:
+    """Certify the key of a hospital on the node's own machine, which needs no invite.
 
-    Args:
-        settings_file: The path of ``node.toml``.
-        hospital: The site's name; it must be listed in the settings and match the request.
-        request: The content of the request file.
-        fingerprint: The fingerprint of the hospital's key, obtained out of band.
-
-    Returns:
-        The content of the signed file, and the CA's fingerprint.
+    Each step runs as the user who owns the folder that it changes.
 
     Raises:
-        CommandError: The site is unknown, or the request does not match.
+        CommandError: The node does not list the hospital, or the hospital has pinned another CA.
     """
-    config = NodeConfig.load(settings_file)
-    network, ca_folder = Network.read(settings_file), _require_ca_folder(config)
-    if hospital not in [site.name for site in network.sites]:
-        raise bad_input(
-            f"{hospital} is not among the sites in {settings_file}: see `collegium node hospital add`"
-        )
-    if hospital == provision.read_server_address(ca_folder)[0]:
-        raise bad_input(f"{hospital} is the server's host name: choose another name")
-    try:
-        signed = provision.sign_request(ca_folder, request, hospital, fingerprint, get_members_folder(config))
-    except InvalidInputError as error:
-        raise bad_input(str(error)) from error
-    return signed, provision.read_ca_fingerprint(ca_folder)
+    # Imported here, because the node's long-running processes do not need it.
+    from tier_local.provisioning.hospital import HospitalSettings, install_certificate
+
+    def read_request() -> tuple[str, bytes]:
+        hospital = HospitalSettings.read(hospital_file)
+        return hospital.name, hospital.request_file.read_bytes()
+
+    def sign() -> bytes:
+        config = NodeConfig.load(settings_file)
+        if name not in [site.name for site in Network.read(settings_file).sites]:
+            raise bad_input(f"{hospital_file} names a hospital that is not in {settings_file}")
+        return provision.sign_request(require_ca_folder(config), request, name, get_members_folder(config))
+
+    name, request = run_as_owner(hospital_file.parent, tuple[str, bytes], read_request)
+    signed = run_as_owner(settings_file.parent, bytes, sign)
+    run_as_owner(
+        hospital_file.parent,
+        type(None),
+        lambda: install_certificate(HospitalSettings.read(hospital_file), signed),
+    )
 
 
 def renew(settings_file: Path) -> datetime:
@@ -206,25 +205,25 @@ def renew(settings_file: Path) -> datetime:
         return provision.create_request(kit, network.name, old.name, old.role, old.server_address()[1])
 
     def sign() -> tuple[bytes, str]:
-        ca_folder, members = _require_ca_folder(config), get_members_folder(config)
+        ca_folder, members = require_ca_folder(config), get_members_folder(config)
         if network.admin_kit is not None:
             admin = provision.build_admin_name(network.name)
             provision.issue_kit(ca_folder, network.name, admin, network.admin_kit, members)
         # The server's user wrote the request, and must not choose the name.
         host, _ = provision.read_server_address(ca_folder)
-        key = provision.read_request(request).public_key_sha256
-        signed = provision.sign_request(ca_folder, request, host, key, members)
+        signed = provision.sign_request(ca_folder, request, host, members)
         return signed, provision.read_ca_fingerprint(ca_folder)
 
-    def install_certificate() -> datetime:
+    def install() -> datetime:
         return provision.install_kit(kit, signed, fingerprint).certificate().not_valid_after_utc
 
     request = run_as_owner(kit, bytes, create_request)
     signed, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
-    return run_as_owner(kit, datetime, install_certificate)
+    return run_as_owner(kit, datetime, install)
 
 
-def _require_ca_folder(config: NodeConfig) -> Path:
+def require_ca_folder(config: NodeConfig) -> Path:
+    """Return the folder of the network's CA. Raises `CommandError` if none is set."""
     if config.ca_folder is None:
         raise bad_input(f"{config.file} does not set ca_folder")
     return config.ca_folder

@@ -6,7 +6,8 @@ The secrets of invites, tokens and webhooks are written to private files and nev
 from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime
-from itertools import islice
+from functools import partial
+from itertools import islice, zip_longest
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import urljoin
@@ -14,7 +15,7 @@ from urllib.parse import urljoin
 import typer
 
 from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
-from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, join_results, list_result
 from collegium.cli.profile import TOKEN_FILE, write_profile
 from collegium.system.files import atomic_writer
 from contracts.api.enrolment import EnrolmentResponse, InviteResponse
@@ -41,28 +42,35 @@ WebhookOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhoo
 
 @enrolment_app.result_command("invite")
 def invite(
-    name: Annotated[str, typer.Option(help="The network's name.")],
+    name: Annotated[list[str], typer.Option(help="The network's name.")],
     group: Annotated[
-        int,
+        list[int],
         typer.Option(min=1, help="A new group ID (from 1), or an existing one whose owner has consented."),
     ],
-    out: Annotated[Path, typer.Option(help="New file for the invite, readable only by you.")],
+    out: Annotated[list[Path], typer.Option(help="New file for the invite, readable only by you.")],
     api: Hub,
     expires_in: Annotated[str, lifetime_option("the invite")] = "72h",
 ) -> CommandResult:
-    """Create an invite for one network. It contains a secret, so send it over a confidential channel."""
-    if out.exists():
-        raise bad_input(f"{out} already exists; choose a new file for the invite", "bad_file")
+    """Create an invite for a network. It contains a secret, so send it over a confidential channel.
+
+    To invite several networks, repeat --name, --group and --out.
+    """
+    if not len(name) == len(group) == len(out) == len({file.resolve() for file in out}):
+        raise bad_input("give each network one --name, one --group and an --out of its own", "bad_usage")
+    if existing := next((file for file in out if file.exists()), None):
+        raise bad_input(f"{existing} already exists; choose a new file for the invite", "bad_file")
     hub = load_hub_settings()
     if hub.public_url is None:
         raise bad_input("an invite needs the hub's address: set public_url in hub.toml", "bad_settings")
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
-    template = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
-    ttl_s = parse_lifetime_s(expires_in, "30d")
-    data = _write_secret(
-        lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, template.to_json_with_secret
-    )
-    return CommandResult(data, f"wrote the invite for {name} to {out}; it expires in {expires_in}")
+    deployment, ttl_s = read_deployment_file(hub.deployment_file), parse_lifetime_s(expires_in, "30d")
+    templates = [Invite.without_secret(each, hub.public_url, ca, deployment) for each in name]
+    results = []
+    for template, number, file in zip(templates, group, out, strict=True):
+        create = partial(api.invite_network, template.network, group=number, ttl_s=ttl_s)
+        text = f"wrote the invite for {template.network} to {file}; it expires in {expires_in}"
+        results.append(CommandResult(_write_secret(create, file, template.to_json_with_secret), text))
+    return join_results(results)
 
 
 @enrolment_app.result_command("list")
@@ -73,17 +81,29 @@ def list_enrolments(api: Hub) -> CommandResult:
 
 @enrolment_app.result_command("approve")
 def approve_enrolment(
-    number: EnrolmentArgument,
+    numbers: Annotated[list[int], typer.Argument(min=1, help="The IDs of one or more enrolments.")],
     api: Hub,
     check_number: Annotated[
-        str | None, typer.Option(help="The 30-digit check number, which the network tells you out of band.")
+        list[str] | None,
+        typer.Option(help="The 30-digit check number, which the network tells you out of band. One per ID."),
     ] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Approve an enrolment and draft the governance action that admits its node."""
-    if (action := api.approve_enrolment(number, check_number).action) is None:
-        return CommandResult({"action": None}, f"approved enrolment {number}; its node is already admitted")
-    return action_result(api, api.action(action), wait_s)
+    """Approve enrolments, and draft the governance actions that admit their nodes."""
+    if check_number and len(check_number) != len(numbers):
+        raise bad_input("give one --check-number for each enrolment, in the same order", "bad_usage")
+    actions = {
+        number: api.approve_enrolment(number, check).action
+        for number, check in zip_longest(numbers, check_number or ())
+    }
+    return join_results(
+        [
+            CommandResult({"action": None}, f"approved enrolment {number}; its node is already admitted")
+            if action is None
+            else action_result(api, api.action(action), wait_s)
+            for number, action in actions.items()
+        ]
+    )
 
 
 @enrolment_app.result_command("refuse")

@@ -23,6 +23,7 @@ from collegium.cli.output import (
     CommandGroup,
     CommandResult,
     bad_input,
+    join_results,
     list_result,
     print_status,
 )
@@ -179,10 +180,7 @@ def approve(
         _confirm_and_sign(file, _describe(file, _fetch_spec(api, file)), key_file, yes) for file in files
     ]
     submitted = [api.submit_action(file) for file in signed]
-    results = [action_result(api, action, wait_s) for action in submitted]
-    if len(results) == 1:
-        return results[0]
-    return CommandResult({"items": [each.data for each in results]}, "\n".join(each.text for each in results))
+    return join_results([action_result(api, action, wait_s) for action in submitted])
 
 
 @app.result_command("send")

@@ -221,27 +221,18 @@ def test_invite_to_round_works_after_moving_the_folders(
     assert files_in(made_at) == before
 
     write_records(made_at / "site" / "Befunde ä" / "train.jsonl", 24, random.Random(1))
-    site_request = terminal.data(
-        *("hospital", "init", "--folder", made_at / "site", "--name", "nord", "--network", "Aurora Nord-1"),
-        *(
-            "--ca-fingerprint",
-            node["ca_fingerprint"],
-            "--data",
-            made_at / "site" / "Befunde ä",
-            "--threads",
-            1,
-        ),
+    # The server runs only while the hospital joins, and the command signs in place of the node's API.
+    at_node, site_invite = terminal.of(made_at / "node"), tmp_path / "nord.invite"
+    server = at_node.start("node", "start", "--only=server")
+    inviting = at_node.start("node", "hospital", "invite", "nord", "--out", site_invite, "--wait")
+    until(site_invite.exists, TIMEOUT_S, "the invite")
+    terminal.collegium(
+        *("hospital", "init", "--folder", made_at / "site", "--invite", site_invite, "--threads", 1),
+        *("--data", made_at / "site" / "Befunde ä"),
     )
-    certify = (
-        "node",
-        "certify",
-        "nord",
-        "--request",
-        site_request["request"],
-        "--fingerprint",
-        site_request["fingerprint"],
-    )
-    shutil.move(terminal.of(made_at / "node").data(*certify)["signed_file"], site_request["signed_file"])
+    assert inviting.wait(TIMEOUT_S) == 0
+    server.send_signal(signal.SIGTERM)
+    server.wait(TIMEOUT_S)
 
     made_at.rename(carried)
     at_node, at_site = terminal.of(carried / "node"), terminal.of(carried / "site" / "hospital.toml")
@@ -351,26 +342,13 @@ def test_init_as_root_gives_each_component_its_own_user(
         *("--server-port", reserve_port(), "--supernode-port", reserve_port()),
     )
     records = "/var/lib/records"
-    site_request = machine.data(
-        *(
-            "hospital",
-            "init",
-            "--name",
-            "nord",
-            "--network",
-            "boreas",
-            "--ca-fingerprint",
-            node["ca_fingerprint"],
-        ),
-        *("--data", records),
-    )
-    machine.run("cp", site_request["request"], tmp_path / "request.zip")
-    certify = ("node", "certify", "nord", "--request", tmp_path / "request.zip")
-    machine.run(
-        "cp",
-        machine.data(*certify, "--fingerprint", site_request["fingerprint"])["signed_file"],
-        site_request["signed_file"],
-    )
+    machine.collegium("node", "hospital", "invite", "nord", "--out", tmp_path / "nord.invite")
+    running = machine.start("node", "start", "--only=server", "--only=api")
+    hospital = machine.data("hospital", "init", "--invite", tmp_path / "nord.invite", "--data", records)
+    everything = running.children(recursive=True)
+    running.send_signal(signal.SIGTERM)
+    running.wait(TIMEOUT_S)
+    until(lambda: are_gone(everything), TIMEOUT_S, "the server and the API to end")
     assert "--data FOLDER" in machine.collegium("hospital", "start", exit_code=2)
     files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"
     machine.run("sh", "-c", files, records)
@@ -405,7 +383,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     ]
     for user, secret in (("collegium-server", home / "node.key"), ("collegium-node", server_key)):
         machine.run("runuser", "-u", user, "--", "cat", secret, exit_code=1)
-    assert machine.run("find", home, Path(site_request["config"]).parent, "-user", "root").stdout == ""
+    assert machine.run("find", home, Path(hospital["config"]).parent, "-user", "root").stdout == ""
     machine.run("runuser", "-u", "collegium-server", "--", "ls", home / "state", exit_code=2)
     machine.run("sh", "-c", f"cp /etc/systemd/system/collegium-*.service {shlex.quote(str(tmp_path))}")
     units = sorted(tmp_path.glob("*.service"))

@@ -61,10 +61,6 @@ def find_action(output: str) -> str:
     return find("council approve (0x[0-9a-f]{64})", output)
 
 
-def find_fingerprint(output: str) -> str:
-    return find(r"fingerprint[^:\n]*:\s+(\S+)", output)
-
-
 def run_json(machine: Machine, command: str) -> Any:
     return json.loads(machine.run(f"collegium {command} --json").splitlines()[-1])["data"]
 
@@ -128,17 +124,15 @@ def install_from_bundle(deployed: Consortium) -> None:
     hospital.variables["MODEL"] = find(r"--model (\S+)", hospital.run(OFFLINE_PAGE["install"]))
 
 
-def set_up_hospital(deployed: Consortium, network: str, ca_fingerprint: str) -> None:
+def set_up_hospital(deployed: Consortium, network: str) -> None:
     node, hospital = deployed.machines[network], deployed.machines[f"{network}-site"]
     install, commands = step("hospital", network).split("\n", 1)
     assert install == INSTALL_HOSPITAL
     if network == PROXIED:
         commands = add_proxy_option(commands)
-    key = find_fingerprint(hospital.follow(commands, CA_FINGERPRINT=ca_fingerprint))
-    home, request, signed = "/var/lib/collegium-hospital", "hospital-1.request.zip", "hospital-1.signed.zip"
-    hospital.copy(f"{home}/kit/request/{request}", node, f"/root/{request}")
-    node.follow(step("certify", network), KEY=key)
-    node.copy(f"/root/{signed}", hospital, f"{home}/{signed}")
+    node.follow(step("invite the hospital", network))
+    node.copy("/root/hospital-1.invite", hospital)
+    hospital.follow(commands)
 
 
 def wait_until_ready(node: Machine) -> None:
@@ -184,7 +178,7 @@ def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iter
     with consortium(folder, "proxy", "author", *NETWORKS, *sites, meanwhile=installs) as created:
         machines = created.machines
         put_behind_proxy(machines["proxy"], machines[PROXIED], machines[f"{PROXIED}-site"])
-        actions, fingerprints = [], {}
+        actions = []
         for network, site in zip(NETWORKS, sites, strict=True):
             output = set_up_node(created, folder, network)
             number, check = find(r"enrolment (\d+)", output), find(r"((?:\d{5} ){5}\d{5})", output)
@@ -192,9 +186,8 @@ def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iter
                 step("approve the enrolment", network), ENROLMENT=number, CHECK=check
             )
             actions.append(find_action(approval))
-            fingerprints[network] = find_fingerprint(output)
             export_records(folder / "records" / network / "hospital-1/train.jsonl", machines[site])
-        at_both(lambda network: set_up_hospital(created, network, fingerprints[network]))
+        at_both(partial(set_up_hospital, created))
         created.sign(*actions)
         yield created
 

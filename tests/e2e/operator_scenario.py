@@ -55,11 +55,11 @@ CHECKS = [
 class Operators:
     """Runs the guide's steps in one folder, which stands for the files that the operators exchange."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *machines: str) -> None:
         self.folder = folder
         self.variables = {
             f"{machine.upper()}_TOKEN": (folder / machine / "api/operator.token").read_text().strip()
-            for machine in PORTS
+            for machine in machines
         }
 
     def run(self, commands: str) -> Any:
@@ -120,13 +120,11 @@ def install_and_start(hub: LocalHub, folder: Path, proxy_url: str) -> None:
     ):
         hub.wait_for_flower_keys(2)
     hub.supervisor.launch("node", [BIN / "collegium", "node", "start", f"--config={folder / 'node'}"])
-    options = (
-        "--name=hospital-1",
-        "--network=aurora",
-        f"--ca-fingerprint={node['ca_fingerprint']}",
-        "--threads=1",
+    hub.supervisor.wait_for(
+        lambda: hub.addresses.host.accepts_connections(PORTS["node"]), "the node's API", TIMEOUT_S
     )
-    init("hospital", folder, *options, https_proxy=proxy_url)
+    Operators(folder, "node").step("invite")
+    init("hospital", folder, f"--invite={folder / 'hospital-1.invite'}", "--threads=1", https_proxy=proxy_url)
     shutil.copytree(hub.layout.folder / "random-llama", folder / "hospital/import/random-llama")
     without_name = ("unshare", "--mount", "sh", "-c", 'umount /etc/hosts && exec "$@"', "sh")
     start = (BIN / "collegium", "hospital", "start", f"--config={folder / 'hospital'}")
@@ -145,11 +143,11 @@ def write_notes(folder: Path) -> None:
         csv.writer(file).writerows([json.loads(lines[0]), *(json.loads(line).values() for line in lines)])
 
 
-def certify(operators: Operators) -> None:
-    operators.step("certify", KEY=operators.step("request")["fingerprint"])
-    wait_until(lambda: operators.step("status")["problems"])
-    operators.step("install")
-    wait_until(lambda: not operators.step("status")["problems"])
+def renew_key(operators: Operators) -> None:
+    old_key = operators.step("status")["key_fingerprint"]
+    operators.step("invite")
+    assert operators.job("renew") == operators.job("renew") != {"key_fingerprint": old_key}
+    wait_until(lambda: operators.run("node_api status")["problems"] == [])
 
 
 def take_part(operators: Operators, hub: LocalHub) -> None:
@@ -167,8 +165,7 @@ def take_part(operators: Operators, hub: LocalHub) -> None:
     assert not list(operators.folder.glob("hospital/api/tmp/*/upload"))
 
     # The round must work with new keys on both machines, and without a restart.
-    assert operators.step("renew") == operators.step("renew") != {"fingerprint": operators.variables["KEY"]}
-    certify(operators)
+    renew_key(operators)
     signer = operators.job("rotate")["signer"]
     wait_until(lambda: operators.run("node_api activity || true").get("signer") == signer)
     operators.job("node approves")
@@ -241,7 +238,8 @@ def main(folder: Path) -> None:
             simulated = run.start()
             install_and_start(run.hub, folder, proxy_url)
             simulated.create_task()
-            certify(operators := Operators(folder))
+            operators = Operators(folder, *PORTS)
+            wait_until(lambda: not operators.step("status")["problems"])
             take_part(operators, run.hub)
             do_routine_tasks(operators)
             assert PAGE.not_run == set()

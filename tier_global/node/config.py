@@ -59,7 +59,7 @@ class NodeConfig(BaseModel):
     ca_folder: Annotated[Path | None, Field(examples=["federation/ca"])] = None
     """The CA that issues the certificates of the NVFlare server and the hospitals.
 
-    Only ``collegium node certify`` and ``renew`` need it, so it can be kept on offline storage.
+    Only invites and ``collegium node renew`` need it, so it can be kept on offline storage.
     """
     inner_backend: Annotated[
         str | None, Field(pattern=r"^[\w.]+:\w+$", examples=["my_package:MyBackend"])

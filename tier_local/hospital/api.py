@@ -74,6 +74,7 @@ from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.provisioning import hospital as provisioning
+from tier_local.provisioning.invites import HospitalInvite
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.policy.approval import MAX_DAYS, plan_grant
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
@@ -176,12 +177,6 @@ class WithdrawalRequest(BaseModel):
     heldout_lines: LineNumbers = []
     dataset: DatasetName | None = None
     dry_run: StrictBool = False
-
-
-class CertificateRequest(BaseModel):
-    """The fingerprint of the key in a certificate request. Tell it to the network by telephone."""
-
-    fingerprint: str
 
 
 class Paused(BaseModel):
@@ -532,34 +527,17 @@ def get_log(hospital: HospitalDep, limit: Annotated[int, Query(ge=1, le=1000)] =
     return Log(lines=hospital.read_log()[-limit:])
 
 
-@read.get("/v1/certificate-request")
-def get_certificate_request(hospital: HospitalDep) -> CertificateRequest:
-    """Get the key fingerprint of the latest certificate request."""
-    return CertificateRequest(fingerprint=hospital.settings.read_request_fingerprint())
+@operate.post("/v1/certificate", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+def renew_certificate(invite: SmallFile, context: ContextDep) -> Job:
+    """Create a new key, and have the network certify it. The body is an invite from the network.
 
-
-@read.get("/v1/certificate-request/file", **FILE_RESPONSE)
-def download_certificate_request(hospital: HospitalDep) -> Response:
-    """Download the latest certificate request, for the network to sign. It contains no secret."""
-    return Response(hospital.settings.request_file.read_bytes(), media_type="application/octet-stream")
-
-
-@operate.post("/v1/certificate-request")
-def renew_key(hospital: HospitalDep) -> CertificateRequest:
-    """Create a new key and certificate request. The old key works until the network signs the request.
-
-    A pending request is returned unchanged: the network may have signed it already.
+    The site connects with the new key, without a restart.
     """
-    if not hospital.has_pending_request():
-        hospital.renew_key()
-    return get_certificate_request(hospital)
+    return context.start_job(partial(_redeem_invite, context.settings_file, HospitalInvite.parse(invite)))
 
 
-@operate.put("/v1/certificate", openapi_extra=FILE_BODY)
-def install_certificate(signed: SmallFile, hospital: HospitalDep) -> HospitalStatus:
-    """Install the file that the network signed. The site connects with it, without a restart."""
-    provisioning.install_certificate(hospital.settings, signed)
-    return hospital.read_status()
+def _redeem_invite(file: Path, invite: HospitalInvite, progress: ProgressCallback) -> dict[str, str]:
+    return {"key_fingerprint": provisioning.redeem_invite(file, invite, progress).read_key_fingerprint()}
 
 
 def _run_doctor(hospital: Hospital, spec: TaskSpec | None, progress: ProgressCallback) -> DoctorReport:

@@ -1,7 +1,6 @@
 """``collegium hospital``: set up, check and run a hospital's site, and approve tasks."""
 
 import json
-import os
 import shlex
 import sys
 import time
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from contracts.task import TaskSpec
     from tier_local.hospital.operations import Hospital, Withdrawal
     from tier_local.provisioning.hospital import HospitalSettings
+    from tier_local.provisioning.invites import HospitalInvite
 
 app = CommandGroup(translate_errors, help="Set up, check and run a hospital's site.")
 app.add_typer(build_token_app("hospital"), name="token")
@@ -76,11 +76,7 @@ class HospitalPart(StrEnum):
 
 @app.result_command("init")
 def init(
-    name: Annotated[str | None, typer.Option(help="The hospital's name, as its network lists it.")] = None,
-    network: Annotated[str | None, typer.Option(help="The network's name.")] = None,
-    ca_fingerprint: Annotated[
-        str | None, typer.Option(help="Fingerprint of the network's CA, obtained by telephone.")
-    ] = None,
+    invite: Annotated[Path | None, typer.Option(help="Invite file from your network.")] = None,
     data_folder: Annotated[
         Path | None,
         typer.Option(
@@ -102,7 +98,7 @@ def init(
     *,
     shared: Annotated[InitOptions, InitOptions],
 ) -> CommandResult:
-    """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
+    """Set up a site: hospital.toml, a policy, a key and its certificate. Existing files are kept."""
     from collegium.http.proxies import apply_proxy_settings
     from collegium.machine.api.store import ApiStore
     from collegium.machine.commands import (
@@ -124,19 +120,20 @@ def init(
     home, file = installation.home, installation.file
     # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
     text, records = None, data_folder and data_folder.absolute()
-    if installation.is_new:
+    if invite is None and installation.is_new:
+        invite = Path(option_or_prompt(None, "--invite", "the invite file from your network"))
+    invited = None if invite is None else _read_invite(invite)
+    if invited is not None and installation.is_new:
         real = (records or home / "records").resolve()
         text = hospitals.render_settings(
             {
-                "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
-                "network": option_or_prompt(network, "--network", "the network's name"),
-                "ca_fingerprint": option_or_prompt(
-                    ca_fingerprint, "--ca-fingerprint", "the fingerprint of the network's CA"
-                ),
+                "name": invited.name,
+                "network": invited.network,
+                "ca_fingerprint": invited.ca_fingerprint,
                 # Store paths inside the site's folder as relative, so that the folder can be moved.
                 "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
                 "model_cache": model_cache and model_cache.resolve(),
-                "threads": threads or min(256, len(os.sched_getaffinity(0))),
+                "threads": threads or hospitals.count_default_threads(),
                 "device": device,
                 **installation.build_settings(),
             }
@@ -147,9 +144,6 @@ def init(
         installation.require_unchanged(
             hospital.proxy_url,
             hospital.api,
-            name=(name, hospital.name),
-            network=(network, hospital.network),
-            ca_fingerprint=(ca_fingerprint, hospital.ca_fingerprint),
             data=(records and records.resolve(), hospital.data_folder.resolve()),
             model_cache=(model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
             threads=(threads, hospital.threads),
@@ -157,6 +151,8 @@ def init(
         )
     if hospital.api is not None:
         run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
+    if invited is not None:
+        run_as_owner(home, str, lambda: hospitals.redeem_invite(file, invited, print_status).name)
     key = run_as_owner(home, str, hospital.read_request_fingerprint)
     # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
     is_access_granted = (
@@ -173,14 +169,20 @@ def init(
     lines = installation.finish(render_hospital_units(file, hospital), hospital.proxy_url, hospital.api)
     if is_access_granted:
         lines.append(f"The user {owner_name(home)} may now read the records in {records} (through an ACL).")
-    request = [] if hospital.has_kit else _request_instructions(hospital, file, key)
+    if invited is not None:
+        lines += [
+            "Compare these with your network's `collegium node hospital list`, by telephone:",
+            f"  your key  {key}",
+            f"  its CA    {invited.ca_fingerprint}",
+        ]
+    request = [] if hospital.has_kit else ["  collegium hospital init --invite FILE"]
     lines += [
         f"Read its policy, {hospital.policy_file}. The site works only on tasks that you have approved,",
         "and requires differential privacy for every data set for which you have not waived it.",
         *installation.describe_next_steps(*request),
         "  collegium hospital approve --dataset NAME    # when your network has offered a task",
     ]
-    data = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
+    data = {"config": str(file), "policy": str(hospital.policy_file), "key_fingerprint": key}
     return CommandResult(data, "\n".join(lines))
 
 
@@ -200,7 +202,7 @@ def start(
     config: ConfigOption = None,
     parent: Annotated[int | None, typer.Option(hidden=True, help="Exit when this process exits.")] = None,
 ) -> None:
-    """Install the signed certificate if one has arrived, and run the site and its REST API until stopped."""
+    """Run the site and its REST API until stopped."""
     from collegium.system.processes import die_with_parent
     from tier_local.hospital.service import run_site, supervise_services
 
@@ -579,13 +581,18 @@ def comparison(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
 
 
 @app.result_command("renew")
-def renew(hospital: HospitalDep) -> CommandResult:
-    """Create a new key and certificate request. The old key stays in use until the request is signed."""
-    hospital.renew_key()
-    audit_command(hospital.file, "renew the key")
-    request = hospital.settings, hospital.file, hospital.settings.read_request_fingerprint()
-    lines = ["Next:", *_request_instructions(*request), "  Restart the site."]
-    return CommandResult(_request_data(*request), "\n".join(lines))
+def renew(
+    invite: Annotated[Path, typer.Option(help="A new invite file from your network.")],
+    config: ConfigOption = None,
+) -> CommandResult:
+    """Create a new key, and have the network certify it for 360 days. That revokes the old key."""
+    from tier_local.provisioning.hospital import redeem_invite
+
+    # Read the caller's file before root switches to the site's user.
+    invited, file = _read_invite(invite), _open_settings_file(config)
+    key = redeem_invite(file, invited, print_status).read_key_fingerprint()
+    audit_command(file, f"renew the key: {key}")
+    return CommandResult({"key_fingerprint": key}, f"the network has certified the new key {key}")
 
 
 @app.result_command("withdraw")
@@ -784,17 +791,11 @@ def _restart_hint(hospital: "HospitalSettings") -> str:
     )
 
 
-def _request_instructions(hospital: "HospitalSettings", file: Path, key: str) -> list[str]:
-    return [
-        f"  Send {hospital.request_file} to your network; it is not secret.",
-        f"  Tell the network by telephone the fingerprint of your key: {key}",
-        f"  Put the signed file that it returns at {hospital.signed_file(file)}",
-    ]
+def _read_invite(file: Path) -> "HospitalInvite":
+    from collegium.system.privileges import require_root_only
+    from collegium.system.text_file import read_text
+    from tier_local.provisioning.invites import HospitalInvite
 
-
-def _request_data(hospital: "HospitalSettings", file: Path, key: str) -> dict[str, str]:
-    return {
-        "request": str(hospital.request_file),
-        "fingerprint": key,
-        "signed_file": str(hospital.signed_file(file)),
-    }
+    # A path from a prompt lacks the check that options get.
+    require_root_only(file)
+    return HospitalInvite.parse(read_text(file))

@@ -47,7 +47,7 @@ def upgrade(file: Path) -> dict[str, str]:
 
 
 def _write_backup(file: Path, out: BinaryIO) -> None:
-    settings, home = HospitalSettings.read(file), file.parent
+    settings = HospitalSettings.read(file)
     state = settings.state_folder
     # A backup with an invalid policy could not be restored.
     read_policy(settings.policy_file, convert_old_policy)
@@ -56,7 +56,6 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
         # A restored site starts paused, because it would train on records that were withdrawn since.
         backup.add_bytes(settings.policy_file.with_name(KILL_SWITCH_FILE), b"")
         backup.add_entries(settings.kit, *CONFIG_FOLDERS)
-        backup.add_entries(home, settings.signed_file(file).name)
         backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
         # Another CPU may round the initial adapter differently, and a running task no longer sends its file.
         backup.add_entries(state, RECOMPUTED_FOLDER)

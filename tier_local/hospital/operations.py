@@ -808,17 +808,6 @@ class Hospital:
             ],
         )
 
-    def has_pending_request(self) -> bool:
-        """Return whether there is a certificate request whose certificate is not installed yet."""
-        settings = self.settings
-        installed = Kit.load(settings.kit).read_key_fingerprint() if settings.has_kit else None
-        return settings.request_file.exists() and settings.read_request_fingerprint() != installed
-
-    def renew_key(self) -> None:
-        """Create a new key and certificate request. The old key works until the network signs the request."""
-        with locked_folder(self.settings.kit):
-            provisioning.create_signing_request(self.settings)
-
     def _register(self, spec: TaskSpec, checked: "CheckResult", choices: Registration) -> Mapping[str, Any]:
         from tier_local.data.identifier_columns import require_known_patients
         from tier_local.tasks.check import split_lines, write_lines

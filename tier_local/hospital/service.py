@@ -10,7 +10,7 @@ from collegium.machine.units import COLLEGIUM_PROGRAM
 from collegium.system.api_settings import build_api_command
 from collegium.system.supervisor import Program, RestartPolicy, supervise
 from tier_local.hospital.operations import Hospital
-from tier_local.provisioning.hospital import format_missing_certificate_message, prepare_kit
+from tier_local.provisioning.hospital import NO_CERTIFICATE_MESSAGE, prepare_kit
 from tier_local.runners.participant import LOG_FILE, serve
 
 _CERTIFICATE_POLL_S = 1.0
@@ -21,13 +21,9 @@ def run_site(hospital: Hospital) -> None:
     settings, file = hospital.settings, hospital.file
     record_service_proxy(file.parent)
     apply_proxy_settings(settings.proxy_url, settings.no_proxy)
-
-    def is_waiting() -> bool:
-        return settings.api is not None and not settings.has_kit and not settings.signed_file(file).exists()
-
-    if is_waiting():
-        print_status(f"waiting: {format_missing_certificate_message(settings, file)}")
-        while is_waiting():
+    if settings.api is not None and not settings.has_kit:
+        print_status(f"waiting: {NO_CERTIFICATE_MESSAGE}")
+        while not settings.has_kit:
             time.sleep(_CERTIFICATE_POLL_S)
     kit = prepare_kit(settings, file)
     host, port = kit.server_address()

@@ -18,6 +18,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.nvflare.listener import ConcurrentHandshakeServer
 from tier_local.nvflare.patches.heartbeats import close_when_silent, shut_down
 from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
+from tier_local.provisioning.invites import INVITE_NAME_PREFIX, InviteRelay
 from tier_local.provisioning.kit import NODE_NAME_MARKER, get_subject, hash_public_key
 from tier_local.provisioning.members import read_members
 
@@ -39,6 +40,7 @@ class MemberListener(ConcurrentHandshakeServer):
     def __init__(self, own_name: str, members_folder: Path, *args: Any) -> None:
         self._own_name, self._members_folder = own_name, members_folder
         self._peers: dict[ssl.SSLSocket, _Peer] = {}
+        self._invites = InviteRelay(members_folder)
         super().__init__(*args)
         self.ssl_context.set_alpn_protocols([ALPN_PROTOCOL])
 
@@ -49,12 +51,18 @@ class MemberListener(ConcurrentHandshakeServer):
     def authorize(self, connection: ssl.SSLSocket) -> bool:
         """Exchange greetings, and return whether the peer is a member that wants to stay connected."""
         certificate = load_der_x509_certificate(connection.getpeercert(binary_form=True) or b"")
+        if get_subject(certificate).startswith(INVITE_NAME_PREFIX):
+            self._invites.serve(connection, certificate)
+            return False
         name, members = get_subject(certificate), self._read_members()
         refusal, greeting = self._find_refusal(certificate, members), None
         if connection.selected_alpn_protocol() == ALPN_PROTOCOL:
             greeting = ClientGreeting.receive(connection)
             refusal = refusal or (None if greeting.is_compatible else "incompatible_version")
             is_node = refusal is None and NODE_NAME_MARKER in name
+            if is_node and greeting.purpose == "invite":
+                ServerGreeting(request=self._invites.pop_request()).send(connection)
+                return False
             ServerGreeting(refusal=refusal, sites=self._list_sites(members) if is_node else {}).send(
                 connection
             )

@@ -57,9 +57,19 @@ class ConnectionState(BaseModel):
     detail: str | None = None
 
 
+class InvitedRequest(BaseModel):
+    """A hospital's certificate request, signed with the key of its invite (see `invites`)."""
+
+    model_config = ConfigDict(frozen=True, ser_json_bytes="base64", val_json_bytes="base64")
+
+    name: SiteName
+    request: bytes = Field(max_length=1 << 14)
+    signature: bytes = Field(max_length=256)
+
+
 class _Greeting(BaseModel):
     # Unknown fields are ignored, so that any two versions can tell each other that they do not match.
-    model_config = ConfigDict(frozen=True)
+    model_config = ConfigDict(frozen=True, ser_json_bytes="base64", val_json_bytes="base64")
 
     version: Version = Field(default_factory=lambda: collegium.__version__)
 
@@ -79,7 +89,9 @@ class _Greeting(BaseModel):
 class ClientGreeting(_Greeting):
     """A client's first message. A site counts as connected while its `main` connection is open."""
 
-    purpose: Literal["main", "job", "probe"]
+    purpose: Literal["main", "job", "probe", "invite"]
+    request: InvitedRequest | None = None
+    """With the purpose `invite`, a hospital sends one, and the node collects one."""
 
     @property
     def is_compatible(self) -> bool:
@@ -91,6 +103,9 @@ class ServerGreeting(_Greeting):
     """The server's reply. Only the node receives `sites`: each member's version, or None if not connected."""
 
     refusal: Refusal | None = None
+    request: InvitedRequest | None = None
+    signed: bytes | None = None
+    """The certificate for an invited hospital's request, once the node has signed it."""
     sites: dict[SiteName, Version | None] = {}
 
 
@@ -219,5 +234,5 @@ def _describe_refusal(kit: Kit, greeting: ClientGreeting, reply: ServerGreeting)
     if kit.role is not Role.SITE:
         return "the node's key is not in the server's member list: run `collegium node renew`"
     if reply.refusal == "key_replaced":
-        return f"the network has certified a newer key for {kit.name}: install the signed file that it issued"
-    return f"{kit.name} is not a member of the network: ask the network to add and certify it"
+        return f"the network has certified a newer key for {kit.name}: renew the key with a new invite"
+    return f"{kit.name} is not a member of the network: ask the network for an invite"

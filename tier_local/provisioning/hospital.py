@@ -1,14 +1,15 @@
 """Set-up of a hospital's machine: settings, default policy, signing request and kit."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from glob import glob
 from pathlib import Path
 from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
-from collegium.http.proxies import ProxyUrl
+from collegium.cli.output import bad_input
+from collegium.http.proxies import ProxyUrl, adopt_service_proxy, apply_proxy_settings
 from collegium.system.api_settings import ApiSettings
 from collegium.system.files import atomic_write, locked_folder
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
@@ -21,6 +22,7 @@ from tier_local.files import make_output_folder, read_input
 from tier_local.models import model_cache
 from tier_local.network import SiteName
 from tier_local.provisioning import provision
+from tier_local.provisioning.invites import HospitalInvite, request_certificate
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.schema import ROOT_DATASET
@@ -31,6 +33,9 @@ from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 SETTINGS_FILE = "hospital.toml"
 RESULTS_FOLDER = "results"
 """The folder, next to `hospital.toml`, with the hospital's own models. The site's sandbox excludes it."""
+NO_CERTIFICATE_MESSAGE = "there is no certificate yet: run `collegium hospital init --invite FILE`"
+_INVITE_MARKER = "invite.crt"
+"""The file, next to a signing request, with the certificate of the invite that the request is for."""
 _SETTINGS_HEADER = """\
 # The settings of this hospital's site; `collegium hospital doctor` checks them.
 # Paths are relative to this file's folder. Restart the site after a change.
@@ -48,8 +53,8 @@ class HospitalSettings(BaseModel):
     network: Annotated[str, Field(min_length=1, max_length=100)]
     """The network's name."""
     ca_fingerprint: Annotated[str, Field(pattern=r"^(?i:SHA256:)?([0-9A-Fa-f]{2}:?){32}$")]
-    """The SHA-256 fingerprint of the network's CA, received over a separate channel such as a phone call.
-    Certificates from any other CA are rejected.
+    """The SHA-256 fingerprint of the network's CA, from the first invite. Invites and certificates from any
+    other CA are rejected.
     """
     data_folder: Path
     """The folder of records: train.jsonl for training, heldout.jsonl for voting, test.jsonl for comparing
@@ -107,7 +112,7 @@ class HospitalSettings(BaseModel):
 
     @property
     def request_file(self) -> Path:
-        """The certificate signing request to send to the network. It contains no secret."""
+        """The latest certificate signing request. It contains no secret."""
         return self.kit / provision.REQUEST_FOLDER / f"{self.name}.request.zip"
 
     def read_request_fingerprint(self) -> str:
@@ -128,10 +133,6 @@ class HospitalSettings(BaseModel):
             if any(os.path.exists(folder / file) for file in RECORD_FILES)
         }
 
-    def signed_file(self, settings_file: Path) -> Path:
-        """Return where the certificate signed by the network's CA must be put: next to `settings_file`."""
-        return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
-
     def site_file(self) -> SiteFile:
         """Return the subset of the hospital's settings that its job processes need, with absolute paths."""
         workspace = Kit(self.kit.resolve(), Role.SITE, self.name).workspace
@@ -151,6 +152,11 @@ class HospitalSettings(BaseModel):
             policy_file=self.policy_file.absolute(),
             state_folder=self.state_folder.absolute(),
         )
+
+
+def count_default_threads() -> int:
+    """Return the `threads` of a new site: one per core."""
+    return min(256, len(os.sched_getaffinity(0)))
 
 
 def render_settings(values: Mapping[str, object]) -> str:
@@ -192,34 +198,61 @@ def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
     if not hospital.policy_file.exists():
         write_policy(hospital.policy_file, build_default_policy(hospital.name))
     if not hospital.has_kit and not hospital.request_file.exists():
-        create_signing_request(hospital)
+        _create_signing_request(hospital)
     return hospital
 
 
-def create_signing_request(hospital: HospitalSettings) -> None:
-    """Write a new private key and certificate signing request for a hospital.
+def redeem_invite(settings_file: Path, invite: HospitalInvite, progress: Callable[[str], None]) -> Kit:
+    """Get a certificate for a new key from the network, and install it. Safe to repeat with the same invite.
 
-    An existing startup kit keeps its old key until the new certificate is installed.
+    A running site connects with it, without a restart. Replaces this process's proxy variables with the
+    service's.
+
+    Raises:
+        CommandError: The invite is for another hospital or CA, or `request_certificate` fails.
+        InvalidInputError: The server has sent a certificate that is not for this request.
     """
+    hospital = HospitalSettings.read(settings_file)
+    own = hospital.name, hospital.network, provision.normalize_fingerprint(hospital.ca_fingerprint)
+    if (invite.name, invite.network, invite.ca_fingerprint) != own:
+        raise bad_input(
+            f"the invite's hospital, network or CA differs from that in {settings_file}", "foreign_invite"
+        )
+    adopt_service_proxy(settings_file.parent)
+    apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
+    marker = hospital.request_file.with_name(_INVITE_MARKER)
+    with locked_folder(hospital.kit):
+        # The network may have signed a request already, so its key is kept until another invite comes.
+        if not marker.exists() or marker.read_text() != invite.certificate:
+            if hospital.has_kit or marker.exists() or not hospital.request_file.exists():
+                _create_signing_request(hospital)
+            atomic_write(marker, invite.certificate.encode())
+        if not _is_request_installed(hospital):
+            request = read_input(hospital.request_file, "the signing request")
+            install_certificate(hospital, request_certificate(invite, request, hospital.kit, progress))
+    return Kit.load(hospital.kit)
+
+
+def _create_signing_request(hospital: HospitalSettings) -> None:
+    """Write a new key and request. An existing kit keeps its old key until the certificate is installed."""
     provision.create_request(hospital.kit, hospital.network, hospital.name, Role.SITE)
+
+
+def _is_request_installed(hospital: HospitalSettings) -> bool:
+    if not hospital.has_kit:
+        return False
+    return Kit.load(hospital.kit).read_key_fingerprint() == hospital.read_request_fingerprint()
 
 
 def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     """Return the hospital's startup kit, after writing the current settings into it for the site to read.
 
-    If a signed certificate lies next to the settings file, it is first verified against the CA's fingerprint
-    and installed, which creates or renews the kit. The signed file is then deleted.
-
     Raises:
         InvalidInputError: There is no certificate yet, it is not this hospital's, or a folder is unreadable.
         DeviceUnavailableError: The settings name a GPU, and its device files are missing.
     """
-    signed_file = hospital.signed_file(settings_file)
-    if signed_file.exists():
-        install_certificate(hospital, read_input(signed_file, "the signed file"))
-        signed_file.unlink()
     if not hospital.has_kit:
-        raise InvalidInputError(format_missing_certificate_message(hospital, settings_file))
+        raise InvalidInputError(NO_CERTIFICATE_MESSAGE)
     kit = Kit.load(hospital.kit)
     if kit.name != hospital.name:
         raise InvalidInputError(
@@ -245,17 +278,10 @@ def install_certificate(hospital: HospitalSettings, signed: bytes) -> None:
     Raises:
         InvalidInputError: It was signed by another CA, or for another request than the latest.
     """
-    with locked_folder(hospital.kit):
-        try:
-            kit = provision.install_kit(hospital.kit, signed, hospital.ca_fingerprint)
-        except InvalidInputError as error:
-            raise InvalidInputError(
-                f"the signed file was not issued for {hospital.request_file} by the configured CA; "
-                f"discard it, and ask the network for another ({error})"
-            ) from error
-        # A running site keeps the settings for which its sandbox was built.
-        if (kit.site_files_folder / f"{kit.name}.json").exists():
-            _write_site_file(kit, SiteFile.load(kit.site_files_folder, kit.name))
+    kit = provision.install_kit(hospital.kit, signed, hospital.ca_fingerprint)
+    # A running site keeps the settings for which its sandbox was built.
+    if (kit.site_files_folder / f"{kit.name}.json").exists():
+        _write_site_file(kit, SiteFile.load(kit.site_files_folder, kit.name))
 
 
 def _write_site_file(kit: Kit, site: SiteFile) -> None:
@@ -286,13 +312,3 @@ def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path |
                 f"{model_cache.model_path(found, hospital.model_cache)}, and ask the task's author"
             )
     return model_cache.find(spec, hospital.model_cache)
-
-
-def format_missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
-    """Return the message that tells a hospital without a certificate how to get its request signed."""
-    if hospital.signed_file(settings_file).exists():
-        return f"the site installs {hospital.signed_file(settings_file)} when it starts"
-    return (
-        f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "
-        f"and put the signed file it returns at {hospital.signed_file(settings_file)}"
-    )

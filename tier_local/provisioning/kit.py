@@ -74,7 +74,7 @@ _NODE_RENEWAL_HINT = "on the node's machine run `collegium node renew`"
 RENEWAL_HINTS = {
     Role.SERVER: _NODE_RENEWAL_HINT,
     Role.ADMIN: _NODE_RENEWAL_HINT,
-    Role.SITE: "at the hospital run `collegium hospital renew`",
+    Role.SITE: "at the hospital run `collegium hospital renew` with a new invite",
 }
 """For each role, the instruction for renewing its certificate."""
 
@@ -102,6 +102,11 @@ def get_subject(certificate: x509.Certificate, part: x509.ObjectIdentifier = Nam
     """Return a part of a certificate's subject, or the empty string if it has none."""
     values = certificate.subject.get_attributes_for_oid(part)
     return str(values[0].value) if values else ""
+
+
+def hash_certificate(certificate: x509.Certificate) -> str:
+    """Return a certificate's SHA-256 fingerprint in hex."""
+    return hashlib.sha256(certificate.public_bytes(Encoding.DER)).hexdigest()
 
 
 def hash_public_key(certificate: x509.Certificate) -> str:

@@ -36,7 +36,7 @@ def read_members(folder: Path) -> dict[str, str]:
     except (OSError, ValidationError) as error:
         raise InvalidInputError(
             f"the member list {folder / _FILE} is missing, unreadable or damaged: restore it, or else "
-            "delete it, run `collegium node renew` and certify each hospital's last request again"
+            "delete it, run `collegium node renew` and invite each hospital again"
         ) from error
 
 
@@ -56,7 +56,12 @@ def edit_members(folder: Path) -> Iterator[dict[str, str]]:
         wait_for_lock(lock)
         members = read_members(folder) if (folder / _FILE).exists() else {}
         yield members
-        with atomic_writer(folder / _FILE) as file:
-            os.fchmod(file.fileno(), 0o644)
-            file.write(_KEYS.dump_json(members, indent=2) + b"\n")
-        sync_folder(folder)
+        write_shared(folder / _FILE, _KEYS.dump_json(members, indent=2) + b"\n")
+
+
+def write_shared(path: Path, data: bytes) -> None:
+    """Durably write a file in the member list's folder, so that the server's user can read it."""
+    with atomic_writer(path) as file:
+        os.fchmod(file.fileno(), 0o644)
+        file.write(data)
+    sync_folder(path.parent)

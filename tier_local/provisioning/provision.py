@@ -5,9 +5,7 @@
 3. The operator signs the request (`sign_request`).
 4. The participant builds its kit from the signed file (`install_kit`).
 
-Only requests and signed files are exchanged. Each side verifies a fingerprint that it received over a
-separate channel, such as by telephone: the operator that of the requester's key, the participant that of the
-CA.
+A hospital's request and the signed file travel through the network's server (see `invites`).
 
 The work is done by NVFlare's `nvflare cert` and `nvflare package` commands.
 """
@@ -39,12 +37,11 @@ _NVFLARE_TIMEOUT_S = 120.0
 CERTIFICATE_VALIDITY_DAYS = 360
 REQUEST_FOLDER = "request"
 """Subfolder of a kit that holds its signing request and the matching key."""
-SIGNED_SUFFIX = ".signed.zip"
 CA_VALIDITY_DAYS = 3650
 
 _PROFILE_FILE = "project_profile.yaml"
 _CA_FILE = "ca.json"
-_SIGNED_FILE = "certificate" + SIGNED_SUFFIX
+_SIGNED_FILE = "certificate.signed.zip"
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
@@ -160,31 +157,23 @@ def read_request(request: bytes) -> SigningRequest:
         raise InvalidInputError("the file is not a signing request from `collegium hospital init`") from error
 
 
-def sign_request(
-    ca_folder: Path, request: bytes, name: str, key_fingerprint: str, members_folder: Path | None = None
-) -> bytes:
+def sign_request(ca_folder: Path, request: bytes, name: str, members_folder: Path | None = None) -> bytes:
     """Verify a signing request, sign it with the CA, and return the content of the signed file.
 
     The key replaces the participant's previous one in the member list, which the server then refuses.
 
     Args:
         ca_folder: The CA's folder.
-        request: The participant's request.
+        request: The participant's request. The caller must know that it is authentic.
         name: The name that the request must have. It also determines the permitted role.
-        key_fingerprint: The fingerprint of the participant's key, received over a separate channel.
         members_folder: The folder of the member list, if it is not next to the CA's.
 
     Raises:
-        InvalidInputError: The name, role or key does not match, or NVFlare rejects the request.
+        InvalidInputError: The name or role does not match, or NVFlare rejects the request.
     """
     claimed = read_request(request)
     if claimed.name != name or claimed.role is not _role_for_name(name, ca_folder):
         raise InvalidInputError(f"the request is for the {claimed.role} {claimed.name}, not {name}")
-    if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(claimed.public_key_sha256):
-        raise InvalidInputError(
-            f"the key in the request has the fingerprint {claimed.public_key_sha256}, "
-            f"not {key_fingerprint}; ask the requester again"
-        )
     with tempfile.TemporaryDirectory() as scratch:
         request_file, signed_file = Path(scratch, "request.zip"), Path(scratch, _SIGNED_FILE)
         request_file.write_bytes(request)
@@ -195,7 +184,7 @@ def sign_request(
         )
         signed = signed_file.read_bytes()
     with edit_members(members_folder or find_members_folder(ca_folder)) as members:
-        members[name] = _normalize_fingerprint(key_fingerprint)
+        members[name] = normalize_fingerprint(claimed.public_key_sha256)
     return signed
 
 
@@ -226,7 +215,7 @@ def install_kit(kit_folder: Path, signed: bytes, ca_fingerprint: str) -> Kit:
     Args:
         kit_folder: The kit to create or renew, which holds the request and its private key.
         signed: The result of `sign_request`.
-        ca_fingerprint: The CA's expected fingerprint, received over a separate channel.
+        ca_fingerprint: The CA's expected fingerprint.
 
     Raises:
         InvalidInputError: The file was signed by another CA, for another request, or for another role than
@@ -271,7 +260,7 @@ def issue_kit(
     """
     role, port = _role_for_name(name, ca_folder), read_server_address(ca_folder)[1]
     request = create_request(kit_folder, network, name, role, port)
-    signed = sign_request(ca_folder, request, name, read_request(request).public_key_sha256, members_folder)
+    signed = sign_request(ca_folder, request, name, members_folder)
     return install_kit(kit_folder, signed, read_ca_fingerprint(ca_folder))
 
 
@@ -290,7 +279,7 @@ def _missing_ca_error(folder: Path) -> InvalidInputError:
 
 
 def _format_fingerprint(fingerprint: str) -> str:
-    return "SHA256:" + ":".join(re.findall("..", _normalize_fingerprint(fingerprint).upper()))
+    return "SHA256:" + ":".join(re.findall("..", normalize_fingerprint(fingerprint).upper()))
 
 
 def _replace_credentials(old: Kit, new: Kit) -> None:
@@ -323,5 +312,6 @@ def _run_nvflare(home: Path, *arguments: object) -> dict[str, Any]:
     return data
 
 
-def _normalize_fingerprint(fingerprint: str) -> str:
+def normalize_fingerprint(fingerprint: str) -> str:
+    """Return a SHA-256 fingerprint as 64 lowercase hex digits."""
     return fingerprint.lower().removeprefix("sha256:").replace(":", "")

@@ -23,7 +23,7 @@ from contracts.task import TaskSpec
 from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE
 from tier_local.devices import count_gpus, list_missing_build_tools, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, TRITON_REMEDY, InnerRoundError, PolicyRefusalError
-from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
+from tier_local.provisioning.hospital import NO_CERTIFICATE_MESSAGE, HospitalSettings
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_environment
@@ -221,7 +221,7 @@ def _check_records(
 
 def _check_connection(hospital: HospitalSettings, settings_file: Path, now: datetime) -> Iterator[Check]:
     if not hospital.has_kit:
-        yield note("certificate", format_missing_certificate_message(hospital, settings_file))
+        yield note("certificate", NO_CERTIFICATE_MESSAGE)
         return
     try:
         kit = Kit.load(hospital.kit)

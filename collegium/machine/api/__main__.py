@@ -9,6 +9,7 @@ import socket
 import ssl
 import sys
 import tempfile
+import threading
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -75,6 +76,8 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     enter_sandbox(replace(sandbox, write=(file.parent, *sandbox.write)))
     # Only now, because the sandbox does not cover threads that exist already.
     stop_when_changed(file, apply_edit, CommandError)
+    if api.run_in_background is not None:
+        threading.Thread(target=api.run_in_background, args=(file,), daemon=True).start()
     print_status(f"serving {settings.url}")
     _Server(config).run()
 

@@ -108,6 +108,7 @@ class MachineApi:
         read_startup_settings: Returns the settings that the API reads only once. It restarts if they change.
         read_health: Given the settings file, returns the machine's current state.
         apply_settings: Called at the start and after each edit of the settings file.
+        run_in_background: Given the settings file, runs in a thread for as long as the API does.
         has_reviewers: Whether its tokens can have the scope `review`.
     """
 
@@ -117,6 +118,7 @@ class MachineApi:
     read_startup_settings: Callable[[Path], object]
     read_health: Callable[[Path], Health]
     apply_settings: Callable[[Path], None] | None = None
+    run_in_background: Callable[[Path], None] | None = None
     has_reviewers: bool = False
 
 

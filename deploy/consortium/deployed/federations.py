@@ -12,7 +12,7 @@ from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
 from deploy.consortium.deployed.supervisor import Supervisor
-from deploy.node.setup import CA_FOLDER, SERVER_KIT, certify
+from deploy.node.setup import CA_FOLDER, SERVER_KIT, certify_local_hospital
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit
@@ -83,11 +83,8 @@ def _make_site(consortium: Consortium, network: str, name: str) -> str:
         "threads": consortium.threads,
     }
     hospital = init_hospital(file, render_settings(values))
-    key = hospital.read_request_fingerprint()
-    signed, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
-    hospital.signed_file(file).write_bytes(signed)
-    prepare_kit(hospital, file)
-    return key
+    certify_local_hospital(layout.node_settings(network), file)
+    return prepare_kit(hospital, file).read_key_fingerprint()
 
 
 def _pin_peers(consortium: Consortium, network: str, fingerprints: Mapping[str, str]) -> None:

@@ -757,7 +757,7 @@ site-fix-stopped = Nur die Klinik kann den Betrieb wieder aufnehmen.
 site-fix-policy_refused = <code>collegium node status</code> auf dem Server des Verbunds zeigt die betreffende Regel.
 site-fix-model_missing = Laden Sie es in der Klinik mit <code>collegium hospital fetch-model</code> herunter.
 site-fix-failed = <code>collegium hospital doctor</code> führt in der Klinik einen kleinen Testlauf aus.
-site-fix-certificate_expiring = Beantragen Sie in der Klinik mit <code>collegium hospital renew</code> ein neues.
+site-fix-certificate_expiring = Senden Sie der Klinik eine neue Einladung für <code>collegium hospital renew</code>.
 egress-update = { $n ->
         [one] 1 Modell-Update
        *[other] { $n } Modell-Updates

@@ -757,7 +757,7 @@ site-fix-stopped = Only the hospital can resume.
 site-fix-policy_refused = Run <code>collegium node status</code> on the network's server to see which rule applied.
 site-fix-model_missing = Run <code>collegium hospital fetch-model</code> at the hospital to download it.
 site-fix-failed = Run <code>collegium hospital doctor</code> at the hospital for a small test run.
-site-fix-certificate_expiring = Run <code>collegium hospital renew</code> at the hospital to request a new one.
+site-fix-certificate_expiring = Send the hospital a new invite for <code>collegium hospital renew</code>.
 egress-update = { $n ->
         [one] 1 model update
        *[other] { $n } model updates

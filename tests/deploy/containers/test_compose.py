@@ -6,7 +6,6 @@ import re
 import shutil
 import socket
 from dataclasses import dataclass
-from pathlib import Path
 
 import pyrage
 import pytest
@@ -29,7 +28,6 @@ from tests.support.local_world import write_records
 pytestmark = pytest.mark.timeout(3600)
 
 PARTS = ("api", "worker", "superlink", "proxy")
-_FINGERPRINT = r"(?:[0-9A-Fa-f]{2}:?){32}"
 
 
 @dataclass(frozen=True)
@@ -45,11 +43,6 @@ class Network:
 
 def hub_container(part: str) -> str:
     return f"collegium-hub_{part}_1"
-
-
-def carry(file: Path, folder: Path) -> None:
-    shutil.copy(file, folder)
-    (folder / file.name).chmod(0o644)
 
 
 @pytest.fixture(scope="module")
@@ -84,18 +77,15 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     in_place_of_dns = {"node-api": {"extra_hosts": [f"fl.{name}.example:{site.address}"]}}
     (folder / "compose.override.yaml").write_text(json.dumps({"services": in_place_of_dns}))
 
-    output = shell.run(PAGE["node"].replace("--site", f"--api-port {8120 + number} --site"))
+    shell.run(PAGE["node"].replace("--site", f"--api-port {8120 + number} --site"))
     settle_bridges(shell)
-    (ca_fingerprint,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", output)
     hub.execute_action(hub.cli_json(f"admin enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))
-    init = f"{PAGE['hospital'].strip()} --api-port {8130 + number}"
-    (key,) = re.findall(r"of your key: (\S+)", shell.run(init, CA_FINGERPRINT=ca_fingerprint))
-    carry(folder / "hospital" / "kit" / "request" / "hospital-1.request.zip", folder / "node")
-    shell.run(PAGE["certify"], KEY=key)
-    carry(folder / "node" / "hospital-1.signed.zip", folder / "hospital")
+    shell.run(PAGE["invite the hospital"])
+    shutil.copy(folder / "node" / "hospital-1.invite", home)
+    shell.run(f"{PAGE['hospital'].strip()} --api-port {8130 + number}")
     shell.run(PAGE["hospital starts"])
     log = folder / "federation" / "server" / "run" / "log.txt"
     until(lambda: log.exists() and "New client hospital-1@" in log.read_text(), "the hospital")

@@ -6,7 +6,6 @@ and a firewall rule forwards the proxy's port.
 
 import json
 import random
-import re
 import secrets
 import shlex
 from collections.abc import Iterator
@@ -190,17 +189,16 @@ def test_recreated_rounds_pod_registers_the_nodes_again(site: Site, hub: Hub) ->
 
 
 def join(site: Site, hub: Hub, name: str, group: int) -> tuple[Pod, Pod]:
-    """Deploy a network's node and hospital, have the node admitted, and certify the hospital by REST."""
+    """Deploy a network's node and hospital, have the node admitted, and invite the hospital."""
     (folder := site.home / name).mkdir()
     shell = site.shell.at(folder, NETWORK=name, SERVER_HOST=f"{name}-node")
     node, hospital = (Pod.deploy(shell, role) for role in ("node", "hospital"))
     shell.run(PAGE["invite"], GROUP=str(group))
     (hub.folder / f"{name}.invite").rename(folder / "invite")
-    (fingerprint,) = re.findall(r"CA fingerprint:\s+(\S+)", node.shell.run(PAGE["node"]))
+    node.shell.run(PAGE["node"])
     hub.execute_action(hub.cli_json(f"admin enrolment approve {group}")["action"])
-    hospital.shell.run(PAGE["hospital"], CA_FINGERPRINT=fingerprint)
-    node.call("certify", KEY=hospital.call("request")["fingerprint"])
-    hospital.call("install")
+    node.shell.run(PAGE["invite the hospital"])
+    hospital.shell.run(PAGE["hospital"])
     return node, hospital
 
 

@@ -12,6 +12,7 @@ from contracts.adapter.manifest import Manifest, TensorSpec
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE
+from tests.support.node_settings import write_hospital_settings
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import document
 
@@ -109,10 +110,9 @@ def test_simulating_hospitals_without_the_extra_names_the_extra(dist: Path, tmp_
 
 def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
     shell = role_shell("hospital", tmp_path)
-    shell.run(
-        "collegium hospital init --folder site --name nord --network aurora "
-        f"--ca-fingerprint {'ab' * 32} --data ."
-    )
+    (tmp_path / "site").mkdir()
+    write_hospital_settings(tmp_path / "site")
+    shell.run("collegium hospital init --folder site")
     assert "ok     policy" in shell.attempt("collegium hospital doctor --config site")[1]
     shell.run("python -c 'import tier_local.training.learner'")
 

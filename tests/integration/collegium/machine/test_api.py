@@ -75,7 +75,7 @@ def client(file: Path) -> TestClient:
             {
                 "approve_task",
                 "put_hospital",
-                "certify_hospital",
+                "invite_hospital",
                 "remove_hospital",
                 "report_statistics",
                 "validate",

@@ -17,9 +17,10 @@ from collegium.cli.main import app
 from collegium.machine import encryption
 from collegium.machine.api.store import ApiStore
 from deploy.node.operations import Node
+from deploy.node.setup import certify_local_hospital
 from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
 from tests.support.federation import shared_nvflare_imports
-from tests.support.node_settings import set_settings
+from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.flower.bundle import installed_bundle
 from tier_global.node.config import NodeConfig
@@ -28,6 +29,7 @@ from tier_global.rounds.stages import Stage
 from tier_global.supernode.supervisor import needs_restart, single_instance_lock
 from tier_local.hospital.operations import Hospital
 from tier_local.provisioning import provision
+from tier_local.provisioning.invites import create_invite
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.members import edit_members, read_members
 from tier_local.site.policy.consent import open_ledger
@@ -62,8 +64,9 @@ def decrypt(file: Path) -> BytesIO:
 @pytest.fixture(scope="module")
 def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("machines")
-    options = ("--name=north", "--network=aurora", f"--ca-fingerprint={'00' * 32}")
-    run("hospital", "init", "--folder", folder / "hospital", *options)
+    (folder / "hospital").mkdir()
+    write_hospital_settings(folder / "hospital", api={"port": 8110})
+    run("hospital", "init", "--folder", folder / "hospital")
     (folder / "hospital/records/train.jsonl").write_text(json.dumps({"text": PATIENT, "label": "a"}))
     run("hospital", "withdraw", "--config", folder / "hospital", "--line=1")
 
@@ -207,6 +210,7 @@ def test_interrupted_restore_can_be_repeated(hospital: Path, step: str) -> None:
 
 def test_restored_node_has_its_keys_and_what_it_wrote_while_running(node: Path, hospital: Path) -> None:
     config = NodeConfig.load(node / "node.toml")
+    Node(config).invite_hospital("north", 3600)
     with single_instance_lock(config), open_node_database(config) as database:
         database.record_failure(1, 1, Stage.TRAIN, "too_late", "a reason")
         new = restore(back_up(node))
@@ -221,21 +225,20 @@ def test_restored_node_has_its_keys_and_what_it_wrote_while_running(node: Path, 
     restored = NodeConfig.load(new / "node.toml")
     assert b"a reason" in (restored.state_folder / "node.sqlite").read_bytes()
     assert restored.allowed_bundles == (*config.allowed_bundles, installed_bundle())
-    site = Hospital.load(hospital / "hospital.toml")
-    request = (
-        "--request",
-        site.settings.request_file,
-        "--fingerprint",
-        site.settings.read_request_fingerprint(),
+    assert Node(restored).list_open_invites() == {}
+    site_file = set_settings(
+        hospital / "hospital.toml", ca_fingerprint=provision.read_ca_fingerprint(node / "ca")
     )
-    run("node", "certify", "north", "--config", new, *request)
+    certify_local_hospital(new / "node.toml", site_file)
 
 
 def test_only_hospitals_deleted_from_the_settings_lose_their_keys(node: Path) -> None:
     with edit_members(node / "members") as members:
         members |= {"north": "1" * 64, "south": "2" * 64}
+    create_invite(node / "ca", node / "members", "aurora", "south", 3600)
     assert Node.load(node / "node.toml").revoke_unlisted_hospitals() == ["south"]
     assert read_members(node / "members").keys() == members.keys() - {"south"}
+    assert Node.load(node / "node.toml").list_open_invites() == {}
 
 
 def test_node_knows_which_changes_need_a_restart(node: Path) -> None:

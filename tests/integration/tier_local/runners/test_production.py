@@ -53,7 +53,6 @@ from tier_local.provisioning.provision import (
     create_request,
     install_kit,
     read_ca_fingerprint,
-    read_request,
     sign_request,
 )
 from tier_local.runners import commands
@@ -550,13 +549,10 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     folder = world.folder / "federation"
     before, key = kit.certificate(), kit.key_file.read_bytes()
     request = create_request(kit.folder, "aurora", kit.name, kit.role)
-    fingerprint = read_request(request).public_key_sha256
-    with pytest.raises(InvalidInputError, match=f"fingerprint {fingerprint}"):
-        sign_request(folder / "ca", request, kit.name, "00" * 32)
     for other in ("hospital-2", "localhost"):
         with pytest.raises(InvalidInputError, match=f"site hospital-1, not {other}"):
-            sign_request(folder / "ca", request, other, fingerprint)
-    result = sign_request(folder / "ca", request, kit.name, fingerprint)
+            sign_request(folder / "ca", request, other)
+    result = sign_request(folder / "ca", request, kit.name)
     ca_digest = read_ca_fingerprint(folder / "ca")
     with pytest.raises(InvalidInputError, match="nvflare package"):
         install_kit(kit.folder, result, "SHA256:" + "00:" * 31 + "00")

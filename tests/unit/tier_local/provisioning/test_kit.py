@@ -193,7 +193,7 @@ def test_invalid_hospital_name_is_rejected(name: str) -> None:
     [
         (-301, "failed", "clock"),
         (0, "ok", "valid until 2026-09-09, 100 days"),
-        (91, "note", "9 days: at the hospital run `collegium hospital renew`"),
+        (91, "note", "9 days: at the hospital run `collegium hospital renew` with a new invite"),
         (101, "failed", "expired on 2026-09-09"),
     ],
 )
