@@ -295,17 +295,31 @@ def names_patients(path: Path) -> bool:
 
 def hash_record_files(folder: Path) -> str | None:
     """Return a digest of a data set's files, or None if it has none. Unchanged files are read only once."""
-    digests = {}
-    for name in RECORD_FILES:
-        with suppress(FileNotFoundError):
-            status = (folder / name).stat()
-            digests[name] = _hash_file(folder / name, (status.st_ino, status.st_size, status.st_ctime_ns))
+    digests = _hash_files(folder)
     return _combine_digests(digests) if digests else None
 
 
 def hash_record_lines(files: Mapping[str, Iterable[bytes]]) -> str:
     """Return what `hash_record_files` will, once these lines, with their line ends, are in these files."""
     return _combine_digests({name: digest_chunks(lines) for name, lines in files.items()})
+
+
+def hash_record_mixtures(folder: Path, files: Mapping[str, Iterable[bytes]]) -> tuple[str, ...]:
+    """Return all that `hash_record_files` can return while these lines replace a folder's files."""
+    mixtures = [_hash_files(folder)]
+    for name, lines in files.items():
+        new = {name: digest_chunks(lines)}
+        mixtures += [each | new for each in mixtures]
+    return tuple(dict.fromkeys(map(_combine_digests, mixtures)))
+
+
+def _hash_files(folder: Path) -> dict[str, str]:
+    digests = {}
+    for name in RECORD_FILES:
+        with suppress(FileNotFoundError):
+            status = (folder / name).stat()
+            digests[name] = _hash_file(folder / name, (status.st_ino, status.st_size, status.st_ctime_ns))
+    return digests
 
 
 def _combine_digests(digests: Mapping[str, str]) -> str:

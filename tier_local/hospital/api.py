@@ -300,10 +300,10 @@ async def upload_dataset(
             description="Declare that nobody has several records. Needs `register` and the scope `policy`."
         ),
     ] = False,
-    keep_others: Annotated[
+    refresh: Annotated[
         bool,
         Query(
-            description="Extend the other tasks' approvals to these records, if they fit. "
+            description="Extend the data set's waiver and approvals to this later export. "
             "Needs `register` and the scope `policy`."
         ),
     ] = False,
@@ -315,25 +315,30 @@ async def upload_dataset(
     """Check a data file against an approved task, and optionally register it as the task's data set.
 
     The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet, Arrow, or a zipped folder of images.
-    The upload is deleted when the job ends. A registration that would break another task of the data set
-    is refused with `breaks_task`: by a 409 if the two specs show it, and otherwise by the job.
+    The upload is deleted when the job ends. Only the scope `policy` can replace records with other ones.
+    If the data set has records, a registration waits up to ten minutes for its job, and responds with the
+    job's error: 409 `breaks_task` if the new records would break another task.
     """
     if one_row_per_person:
         # It admits tasks whose ε holds only per record.
         require_scope(context.token, Scope.POLICY, "one_row_per_person")
-    if keep_others:
-        require_scope(context.token, Scope.POLICY, "keep_others")
+    if refresh:
+        require_scope(context.token, Scope.POLICY, "refresh")
     await run_in_threadpool(hospital.require_approved, spec)
-    choices = Registration(None, one_row_per_person, revoke_others, keep_others) if register else None
-    if choices:
+    choices, has_records = None, False
+    if register:
+        may_replace = context.token.scope.includes(Scope.POLICY)
+        choices = Registration(None, one_row_per_person, revoke_others, refresh, may_replace)
         await run_in_threadpool(hospital.require_registrable, spec, choices)
-    elif one_row_per_person or revoke_others or keep_others:
-        raise bad_input("one_row_per_person, keep_others and revoke_others need register=true")
+        has_records = await run_in_threadpool(hospital.has_records, spec)
+    elif one_row_per_person or revoke_others or refresh:
+        raise bad_input("one_row_per_person, refresh and revoke_others need register=true")
     own = SiteMapping.parse(mapping)
-    return await _start_upload_job(
+    job = await _start_upload_job(
         context,
         lambda file: partial(hospital.check_dataset, spec, file, column or (), register=choices, mapping=own),
     )
+    return await context.require_job_success(job) if has_records else job
 
 
 @read.get("/v1/tasks/{digest}/model")

@@ -425,11 +425,9 @@ def dataset(
     one_row_per_person: Annotated[
         bool, typer.Option("--one-row-per-person", help="Declare that no person has several records.")
     ] = False,
-    keep_others: Annotated[
+    refresh: Annotated[
         bool,
-        typer.Option(
-            "--keep-others", help="Extend the other tasks' approvals to these records, if they fit."
-        ),
+        typer.Option("--refresh", help="Extend the data set's waiver and approvals to this later export."),
     ] = False,
     revoke_others: Annotated[
         bool,
@@ -447,36 +445,38 @@ def dataset(
 ) -> CommandResult:
     """Check a data file against a task, and optionally register it as a data set.
 
-    With --dataset and without --spec, the task is the one that is approved for that data set.
+    With --dataset and without --spec, the task is the only one that is approved for that data set, or else
+    the one that its records were registered for.
     """
     from tier_local.data.mapping import SiteMapping
     from tier_local.hospital.datasets import Registration
     from tier_local.tasks.check_report import format_check_report
 
-    if not register and (one_row_per_person or revoke_others or keep_others):
-        raise bad_input("--one-row-per-person, --keep-others and --revoke-others need --register")
+    if not register and (one_row_per_person or revoke_others or refresh):
+        raise bad_input("--one-row-per-person, --refresh and --revoke-others need --register")
     if register and name is None and spec_file is None:
         message = (
             "--register needs --dataset or --spec: otherwise the server would choose who gets the records"
         )
         raise bad_input(message, "no_dataset")
-    choices = Registration(name, one_row_per_person, revoke_others, keep_others) if register else None
+    choices = Registration(name, one_row_per_person, revoke_others, refresh) if register else None
     spec, own = read_spec_option(spec_file), SiteMapping.load(mapping)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with nullcontext() if file.is_dir() else file.open("rb") as source:
         hospital = open_hospital(config)
         with hospital.stage_file(source, file.name) if source else nullcontext(file) as copy:
-            spec = spec or (_find_latest_task(hospital) if name is None else _find_only_task(hospital, name))
+            spec = spec or (_find_latest_task(hospital) if name is None else hospital.find_dataset_task(name))
             report = hospital.check_dataset(
                 spec, copy, column or (), print_status, register=choices, mapping=own
             )
     lines = [format_check_report(report)]
     if register:
-        revoked = [f"Revoked: {each}." for each in report["revoked"]]
-        lines += [f"Registered as the data set {report['dataset']}.", *revoked]
+        effects = [f"Revoked: {each}." for each in report["revoked"]]
+        effects += [f"Extended to these records: {each}." for each in report["extended"]]
+        lines += [f"Registered as the data set {report['dataset']}.", *effects]
         audit_command(
             hospital.file,
-            " ".join([f"register data set {report['dataset']} for task {spec.digest}", *revoked]),
+            " ".join([f"register data set {report['dataset']} for task {spec.digest}", *effects]),
         )
     return CommandResult(report, "\n".join(lines))
 
@@ -763,13 +763,6 @@ def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
         raise bad_input("the network has not offered a task yet: give one with --spec")
     hospital.require_approved(spec)
     return spec
-
-
-def _find_only_task(hospital: "Hospital", dataset: str) -> "TaskSpec":
-    digests = hospital.get_protection(dataset).list_tasks(hospital.read_policy())
-    if len(digests) != 1:
-        raise bad_input(f"{len(digests)} tasks are approved for the data set {dataset}: give one with --spec")
-    return hospital.find_offer(digests[0])
 
 
 def _parse_digest(text: str) -> str:

@@ -16,7 +16,7 @@ from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind
 from tier_local.data.mapping import ColumnMapping
-from tier_local.data.records import InvalidRecordError, Record, RecordReader
+from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 
 
 class DatasetCheck(BaseModel):
@@ -92,6 +92,13 @@ def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance 
     if reasons.total() > len(records):
         return [f"most records are unusable ({reasons.most_common(1)[0][0]})"]
     return _find_contradictions(spec.data, records, provenance)
+
+
+def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) -> float:
+    """Return the share of the old patients that are in the new lines. An unnamed one is known by the row."""
+    patients = {each.patient or each.identity for each in old}
+    lost = patients.difference(each.patient or each.identity for each in map(parse_record, new_lines))
+    return 1 - len(lost) / max(1, len(patients))
 
 
 def _find_contradictions(data: Data, records: Iterable[Record], provenance: Provenance | None) -> list[str]:

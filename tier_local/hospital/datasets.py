@@ -5,7 +5,7 @@ are registered under the same name.
 """
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,12 +17,14 @@ from collegium.machine.errors import ConflictError
 from collegium.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
-from tier_local.data.records import hash_record_files
+from tier_local.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
 from tier_local.site.settings import SiteFile
 
+_MIN_RETAINED_SHARE = 0.5
+"""Of a waived data set's patients, in a refresh. With fewer, the file is taken for another cohort."""
 _DISCLOSURE = (
     "Without differential privacy, nothing limits what a task reveals about a single patient:",
     "- Your network's server chooses the weights that your site trains and scores. A dishonest one can "
@@ -42,17 +44,28 @@ class Registration:
         dataset: The data set whose records they replace. None is the one in the task's grant.
         one_row_per_person: Declares that no person has several of them.
         revoke_others: Agrees that the data set's waiver and its other tasks' grants end.
-        keep_others: Extends those grants to the new records, which must fit all their tasks.
+        refresh: Extends the waiver and those grants to the new records, which must fit all the tasks.
+        may_replace: Whether the caller may approve tasks. Anyone else can register only a data set's first
+            records, or the same ones again.
     """
 
     dataset: str | None = None
     one_row_per_person: bool = False
     revoke_others: bool = False
-    keep_others: bool = False
+    refresh: bool = False
+    may_replace: bool = True
 
     def __post_init__(self) -> None:
-        if self.revoke_others and self.keep_others:
-            raise bad_input("the other tasks' approvals can be kept or revoked, but not both")
+        if self.revoke_others and self.refresh:
+            raise bad_input("a refresh keeps the approvals and the waiver, so it cannot also revoke them")
+
+
+@dataclass(frozen=True)
+class RegistrationEffects:
+    """The approvals and the waiver that a registration ends, and those that it extends to other records."""
+
+    revoked: list[str]
+    extended: list[str]
 
 
 class Waiver(BaseModel):
@@ -160,34 +173,46 @@ class DatasetProtection:
     def registering(
         self,
         spec: TaskSpec,
-        records_digest: str,
+        files: Mapping[str, Sequence[bytes]],
         choices: Registration,
         find_misfits: Callable[[TaskSpec], list[str]],
-    ) -> Iterator[list[str]]:
-        """Guard a block that writes the records for a task, and yield a description of what that revokes.
+        measure_retained_share: Callable[[], float],
+    ) -> Iterator[RegistrationEffects]:
+        """Guard a block that writes the records for a task, and yield what that does to earlier decisions.
 
-        Other records than the registered ones end the waiver, and the other tasks' grants unless these are
-        kept. Only a waiver that was given in advance stays, for the first records of a task that needs it.
+        Other records than the registered ones end the waiver and the other tasks' grants, unless they are a
+        refresh. A waiver that was given in advance stays, for the first records of a task that needs it.
 
         Args:
             spec: The task for which the hospital registers them. It keeps its grant.
-            records_digest: What `hash_record_files` will return.
+            files: The lines that the block writes, by file name.
             choices: The hospital's declaration about them, and its decision about the other tasks.
             find_misfits: Returns the reasons why another task cannot use them.
+            measure_retained_share: Returns the share of the current patients that are among them.
 
         Raises:
-            ConflictError: They would break another task, the hospital has not agreed to what ends, or the
-                task needs a declaration that is missing.
+            ConflictError: They would break another task, the hospital has not agreed to what ends or is
+                extended, or the task needs a declaration that is missing.
         """
         with self._lock_policy() as policy:
-            old = policy.get_dataset(self.name)
+            old, records_digest = policy.get_dataset(self.name), hash_record_lines(files)
             new = Dataset(one_row_per_person=choices.one_row_per_person, records_digest=records_digest)
             # The policy also knows the records that a restored site no longer has.
             known_digest = None if old.records_digest == ZERO_DIGEST else old.records_digest
             old_digest = known_digest or hash_record_files(self.folder)
-            is_same = old_digest == records_digest
+            is_same, is_replacement = old_digest == records_digest, old_digest not in (None, records_digest)
+            if is_replacement and not choices.may_replace:
+                raise ConflictError(
+                    f"these are new records for {self.name}, and extending an approval to them needs a token "
+                    "with the scope policy",
+                    "dataset_in_use",
+                )
             is_awaited = old_digest is None and find_privacy_gap(policy.privacy, new, spec) is not None
-            new = new.model_copy(update={"privacy_waived": old.privacy_waived and (is_same or is_awaited)})
+            extends_waiver = is_replacement and choices.refresh and old.privacy_waived
+            if extends_waiver:
+                self._require_same_cohort(old, measure_retained_share)
+            is_waived = old.privacy_waived and (is_same or is_awaited or extends_waiver)
+            new = new.model_copy(update={"privacy_waived": is_waived})
 
             def find_reasons(other: TaskSpec) -> Iterator[str]:
                 yield from find_misfits(other)
@@ -198,13 +223,11 @@ class DatasetProtection:
 
             if not choices.revoke_others:
                 self.require_unbroken(policy, spec, find_reasons)
-            keeps_grants = is_same or choices.keep_others
-            others = [] if keeps_grants else [each for each in self.list_tasks(policy) if each != spec.digest]
-            revoked = [f"the approval of the task {each}" for each in others]
-            if old.privacy_waived and not new.privacy_waived:
-                revoked.append("the waiver of differential privacy")
+            tasks = self.list_tasks(policy)
+            others = [] if is_same or choices.refresh else [each for each in tasks if each != spec.digest]
+            revoked = _describe_decisions(others, old.privacy_waived and not is_waived)
             if revoked and not choices.revoke_others:
-                keep = "" if old.privacy_waived else ", or --keep-others to extend it to them"
+                keep = ", or --refresh if they are a later export of the same cohort" * (not choices.refresh)
                 raise ConflictError(
                     f"these are new records for {self.name}, not covered by {' or '.join(revoked)}. Approve "
                     "the task for another data set, or pass --revoke-others to end what does not cover them"
@@ -213,11 +236,30 @@ class DatasetProtection:
                 )
             if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
                 self._require_fit(policy, new, spec)
-            if not is_same:
+            if extends_waiver:
+                # Tasks keep running while old and new files are mixed, also if a kill leaves them so.
+                current = old.restrict_to(hash_record_files(self.folder))
+                mixtures = hash_record_mixtures(self.folder, files)
+                policy = self._save(policy, current.model_copy(update={"refresh_digests": mixtures}))
+            elif not is_same:
                 # A kill may leave old and new records mixed, so nothing is declared about them yet.
                 policy = self._save(policy, new.model_copy(update={"one_row_per_person": False}), others)
-            yield revoked
+            kept = [each for each in tasks if is_replacement and each not in others]
+            yield RegistrationEffects(revoked, _describe_decisions(kept, extends_waiver))
             self._save(policy, new)
+
+    def _require_same_cohort(self, dataset: Dataset, measure_retained_share: Callable[[], float]) -> None:
+        if not dataset.restrict_to(hash_record_files(self.folder)).privacy_waived:
+            problem = "its files are missing, or are not those that were waived"
+        elif measure_retained_share() < _MIN_RETAINED_SHARE:
+            problem = "most of its patients are not among these records"
+        else:
+            return
+        raise ConflictError(
+            f"a refresh cannot extend the waiver of {self.name}, because {problem}. Check that this is the "
+            "right file; to use it anyway, pass --revoke-others instead, and waive again",
+            "other_cohort",
+        )
 
     def _list_unexpired_tasks(self, policy: Policy) -> list[str]:
         return [each for each in self.list_tasks(policy) if time.time() < policy.grants[each].expires_unix_s]
@@ -226,7 +268,8 @@ class DatasetProtection:
         records = "the records that it has now" if records_digest else "the first records that you register"
         lines = [
             *_DISCLOSURE,
-            f"A waiver for the data set {self.name} covers {records}, and no later ones.",
+            f"A waiver for the data set {self.name} covers {records}, and later ones only if you "
+            "register them as a refresh.",
             "It applies to every task that you approve for this data set. "
             f"Approved now: {', '.join(self.list_tasks(policy)) or 'none'}.",
         ]
@@ -252,3 +295,8 @@ class DatasetProtection:
         for digest in revoked:
             delete_checkpoints(self._site.state_folder, digest)
         return policy
+
+
+def _describe_decisions(tasks: Iterable[str], has_waiver: bool) -> list[str]:
+    approvals = [f"the approval of the task {each}" for each in tasks]
+    return [*approvals, "the waiver of differential privacy"] if has_waiver else approvals

@@ -42,7 +42,13 @@ from tier_local.data.rejected import REJECTED_FILE
 from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
 from tier_local.files import mmap_chunks
-from tier_local.hospital.dataset_fit import DatasetCheck, Provenance, find_conflicts, find_misfits
+from tier_local.hospital.dataset_fit import (
+    DatasetCheck,
+    Provenance,
+    find_conflicts,
+    find_misfits,
+    measure_retained_share,
+)
 from tier_local.hospital.datasets import DatasetProtection, Registration
 from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
@@ -376,6 +382,21 @@ class Hospital:
             message = f"the task is approved for the data set {grant.dataset}; approve it for {name} first"
             raise ConflictError(message, "other_dataset")
         return grant.dataset
+
+    def has_records(self, spec: TaskSpec) -> bool:
+        """Return whether an approved task's data set has records."""
+        return self.choose_dataset(spec, None) in self.settings.find_datasets()
+
+    def find_dataset_task(self, name: str) -> TaskSpec:
+        """Return a data set's only approved task, or else the one that its records were registered for."""
+        digests = (dataset := self.get_protection(name)).list_tasks(self.read_policy())
+        if len(digests) == 1:
+            return self.find_offer(digests[0])
+        if provenance := self._read_provenance(name, dataset.folder):
+            for spec in self.list_offers():
+                if spec.digest in digests and spec.data == provenance.data:
+                    return spec
+        raise bad_input(f"{len(digests)} tasks are approved for the data set {name}: give one with --spec")
 
     def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> TaskReview:
         """Describe a task for the person who decides about it, with a planned grant or else its own."""
@@ -840,13 +861,17 @@ class Hospital:
             records_digest=digest, data=spec.data, has_patient_column=bool(hashes), check=check
         )
         with dataset.registering(
-            spec, digest, choices, lambda other: find_misfits(other, chain(*files.values()), provenance)
-        ) as revoked:
+            spec,
+            files,
+            choices,
+            lambda other: find_misfits(other, chain(*files.values()), provenance),
+            lambda: measure_retained_share(self._open(dataset.folder).read_all(), chain(*files.values())),
+        ) as effects:
             (file := self._get_provenance_file(dataset.name)).parent.mkdir(mode=0o700, exist_ok=True)
             atomic_write(file, provenance.model_dump_json(by_alias=True).encode(), is_private=True)
             write_lines(dataset.folder, files)
             checked.count_excluded().write(dataset.folder)
-        return checked.summarize(split) | {"dataset": dataset.name, "revoked": revoked}
+        return checked.summarize(split) | {"dataset": dataset.name, **asdict(effects)}
 
     def _require_usable(self, spec: TaskSpec, name: str, policy: Policy, *, with_values: bool) -> None:
         (dataset := self.get_protection(name)).require_fit(policy, spec)

@@ -197,8 +197,10 @@ class Scope:
 
     def _is_current(self, dataset: Dataset) -> bool:
         """Return whether the hospital's declarations are about the files that the data set has now."""
-        digest = dataset.records_digest
-        return digest is None or dataset.restrict_to(hash_record_files(self.site.data_folder)) == dataset
+        if dataset.records_digest is None:
+            return True
+        current = dataset.restrict_to(hash_record_files(self.site.data_folder))
+        return current.privacy_waived or current == dataset
 
     def _require_in_force(self, policy: Policy) -> None:
         require_kill_switch_off(self.settings.policy_file)

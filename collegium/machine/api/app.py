@@ -1,7 +1,6 @@
 """The application, and the endpoints that every machine has: health, metrics, tokens, audit log and jobs."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -13,7 +12,6 @@ from typing import Annotated
 import anyio
 import fastapi
 from fastapi import APIRouter, FastAPI, Query, Request, Response
-from fastapi.concurrency import run_in_threadpool
 from fastapi.openapi.docs import get_swagger_ui_html
 from fastapi.responses import HTMLResponse, PlainTextResponse
 from fastapi_offline import FastAPIOffline
@@ -23,7 +21,7 @@ from pydantic import BaseModel
 import collegium
 from collegium.cli.output import CommandError, bad_input
 from collegium.machine.api.jobs import JobRunner
-from collegium.machine.api.routing import AccessControl, ContextDep, create_routers
+from collegium.machine.api.routing import MAX_JOB_WAIT_S, AccessControl, ContextDep, create_routers
 from collegium.machine.api.store import (
     ApiStore,
     AuditCheck,
@@ -56,7 +54,6 @@ _ABOUT = (
     "return 202 and a job: poll the URL in `Location`."
 )
 _DOCS_POLICY = "default-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'"
-_JOB_POLL_S = 0.25
 _FLUSH_INTERVAL_S = 60
 _ANONYMOUS_THREADS = anyio.CapacityLimiter(2)
 """Requests without a token must not occupy the threads that the others need."""
@@ -246,15 +243,12 @@ def list_jobs(context: ContextDep, paging: PagingDep) -> ListPage[Job]:
 async def get_job(
     job_id: Id,
     context: ContextDep,
-    wait_s: Annotated[int, Query(ge=0, le=600, description="Wait up to this long for the job to end.")] = 0,
+    wait_s: Annotated[
+        int, Query(ge=0, le=MAX_JOB_WAIT_S, description="Wait up to this long for the job to end.")
+    ] = 0,
 ) -> Job:
     """Get a job's progress, result or error."""
-    deadline_s = time.monotonic() + wait_s
-    while True:
-        job = await run_in_threadpool(context.store.get_job, job_id)
-        if job.state != "running" or time.monotonic() >= deadline_s:
-            return job
-        await anyio.sleep(_JOB_POLL_S)
+    return await context.wait_for_job(job_id, wait_s)
 
 
 @policy.get("/v1/tokens")

@@ -8,9 +8,11 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from http import HTTPStatus
 
 from pydantic_core import to_jsonable_python
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
 from collegium.machine.api.store import ApiStore, Job, JobError
 from collegium.machine.errors import ConflictError, translate_errors
@@ -22,6 +24,13 @@ Operation = Callable[[ProgressCallback], object]
 
 _TIMEOUT_S = 12 * 3600
 """Enough to download a large base model."""
+_STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
+_STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409, "precondition_failed": 412}
+
+
+def get_http_status(error: CommandError) -> HTTPStatus:
+    """Return the status with which the API reports an operation's error."""
+    return HTTPStatus(_STATUS_BY_CODE.get(error.code) or _STATUS_BY_EXIT_CODE.get(error.exit_code, 503))
 
 
 class JobRunner:
@@ -62,11 +71,10 @@ class JobRunner:
             _fail_if_running(self._store, self._store.get_job(job.id), *failure)
 
 
-def _fail_if_running(store: ApiStore, job: Job, code: str, detail: str) -> None:
+def _fail_if_running(store: ApiStore, job: Job, code: str, detail: str, status: int = 503) -> None:
     if job.state == "running":
-        store.save_job(
-            Job(id=job.id, kind=job.kind, state="failed", error=JobError(code=code, detail=detail))
-        )
+        error = JobError(code=code, detail=detail, status=status)
+        store.save_job(Job(id=job.id, kind=job.kind, state="failed", error=error))
 
 
 def _run(store: ApiStore, job: Job, operation: Operation) -> None:
@@ -74,7 +82,7 @@ def _run(store: ApiStore, job: Job, operation: Operation) -> None:
         with translate_errors():
             result = operation(lambda message: store.save_job(job.model_copy(update={"progress": message})))
     except CommandError as error:
-        _fail_if_running(store, job, error.code, str(error))
+        _fail_if_running(store, job, error.code, str(error), get_http_status(error))
     else:
         store.save_job(Job(id=job.id, kind=job.kind, state="succeeded", result=to_jsonable_python(result)))
 

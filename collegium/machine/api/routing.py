@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -15,10 +16,9 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPBearer
 
 from collegium.access.refusals import RefusalLog, write_repeat_summaries
-from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
-from collegium.machine.api.jobs import Operation
-from collegium.machine.api.store import ApiStore, Job, Scope, Token, now_unix_s
+from collegium.machine.api.jobs import Operation, get_http_status
+from collegium.machine.api.store import ApiStore, Job, JobError, Scope, Token, now_unix_s
 from collegium.machine.errors import translate_errors
 from collegium.web.audit_context import ANONYMOUS, AuditAction, AuditContext, audit_as, set_audit_caller
 from collegium.web.connections import assign_to_account
@@ -48,8 +48,16 @@ MAX_REQUESTS_PER_MINUTE = 6000
 _AUDIT_WAIT_S = 1.0
 """The time that a refusal or an emergency stop waits for its audit row, before it responds anyway."""
 _BEARER = HTTPBearer(auto_error=False, description="A token of this machine. The hub's tokens are not valid.")
-_STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
-_STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409, "precondition_failed": 412}
+MAX_JOB_WAIT_S = 600
+_JOB_POLL_S = 0.25
+
+
+class _JobFailedError(Exception):
+    """The job for which a request waited has failed."""
+
+    def __init__(self, error: JobError) -> None:
+        super().__init__(error.detail)
+        self.response = problem_response(HTTPStatus(error.status), error.code, error.detail)
 
 
 def create_routers() -> tuple[APIRouter, ...]:
@@ -180,7 +188,7 @@ class _ScopedRoute(JsonRoute):
         request.state.first_row = await run_in_threadpool(store.audit, context, "started")
         response = await handle(request)
         # A job stores its own outcome.
-        if response.status_code != HTTPStatus.ACCEPTED:
+        if not getattr(request.state, "has_job", False):
             await run_in_threadpool(store.audit, context, _to_outcome(response))
         return response
 
@@ -195,8 +203,9 @@ class _ScopedRoute(JsonRoute):
             with translate_errors():
                 return apply_etag(request, await handle(request))
         except CommandError as error:
-            status = _STATUS_BY_CODE.get(error.code) or _STATUS_BY_EXIT_CODE.get(error.exit_code, 503)
-            return problem_response(HTTPStatus(status), error.code, str(error))
+            return problem_response(get_http_status(error), error.code, str(error))
+        except _JobFailedError as error:
+            return error.response
         except Exception as error:
             if (problem := to_problem_response(error)) is None:
                 raise
@@ -266,7 +275,23 @@ class Context:
         """Run an operation in the background, and set the response's `Location` to its job."""
         job = Job(id=self.request.state.first_row, kind=self.request.scope["route"].name)
         self.request.app.state.jobs.start(job, operation, clean_up)
+        self.request.state.has_job = True
         self.response.headers["Location"] = f"/v1/jobs/{job.id}"
+        return job
+
+    async def wait_for_job(self, job_id: int, timeout_s: float) -> Job:
+        """Return a job once it has ended, or as it is after the timeout."""
+        deadline_s = time.monotonic() + timeout_s
+        while True:
+            job = await run_in_threadpool(self.store.get_job, job_id)
+            if job.state != "running" or time.monotonic() >= deadline_s:
+                return job
+            await asyncio.sleep(_JOB_POLL_S)
+
+    async def require_job_success(self, job: Job) -> Job:
+        """Wait up to `MAX_JOB_WAIT_S` for a job, and return it. If it fails, so does the request."""
+        if (job := await self.wait_for_job(job.id, MAX_JOB_WAIT_S)).error:
+            raise _JobFailedError(job.error)
         return job
 
 

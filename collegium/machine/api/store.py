@@ -96,10 +96,11 @@ class AuditCheck(BaseModel):
 
 
 class JobError(BaseModel):
-    """The reason why a job failed, with a stable `code`."""
+    """The reason why a job failed, with a stable `code`. `status` is the HTTP status of such an error."""
 
     code: str
     detail: str
+    status: int = 503
 
 
 class Job(BaseModel):

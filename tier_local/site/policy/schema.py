@@ -113,13 +113,19 @@ class Dataset(_PolicyModel):
     """Whether approved tasks may use it without differential privacy."""
     records_digest: Digest | None = None
     """Of its files, when they were last registered or waived; zero without any."""
+    refresh_digests: Annotated[tuple[Digest, ...], Field(max_length=8)] = Field((), exclude_if=not_)
+    """While a refresh replaces the files one by one, the mixtures that the waiver covers too."""
 
     def restrict_to(self, records_digest: str | None) -> "Dataset":
         """Return the declarations that hold for the files with this `hash_record_files`.
 
         Files that were replaced without registering them, as in an external data folder, get the defaults.
         """
-        return self if self.records_digest in (None, records_digest or ZERO_DIGEST) else Dataset()
+        if self.records_digest in (None, records_digest or ZERO_DIGEST):
+            return self
+        if records_digest in self.refresh_digests:
+            return Dataset(privacy_waived=self.privacy_waived, records_digest=records_digest)
+        return Dataset()
 
 
 class WorkLimits(_PolicyModel):

@@ -6,6 +6,7 @@ import json
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -28,6 +29,7 @@ from tier_local.rules import Rule
 from tier_local.runners.network_checks import network_checks
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
+from tier_local.tasks.check import write_lines
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PILOT_ROWS, PATIENT_ROWS = make_table(100, 1), make_table(100, 2)
@@ -125,10 +127,10 @@ def test_a_second_task_cannot_drop_the_columns_of_the_first(
     assert (response.status_code, response.json()["code"]) == (409, "breaks_task")
     assert all(each in response.text for each in (private.spec.digest, "lactate"))
     operator = authorize(site.hospital.file, Scope.OPERATE)
-    assert client.post(f"{url}&keep_others=true", headers=operator).status_code == 403
-    assert register(site, PILOT_ROWS, "--spec", narrow.file, "--keep-others", exit_code=3) == "breaks_task"
+    assert client.post(f"{url}&refresh=true", headers=operator).status_code == 403
+    assert register(site, PILOT_ROWS, "--spec", narrow.file, "--refresh", exit_code=3) == "breaks_task"
 
-    register(site, PATIENT_ROWS, "--spec", private.file, "--keep-others")
+    register(site, PATIENT_ROWS, "--dataset=stays", "--refresh")
     assert [refusal(site, each) for each in (private, narrow)] == [None, None]
     register(site, PATIENT_ROWS, "--spec", narrow.file, "--revoke-others")
     assert approve(site, private) == (409, "dataset_unfit")
@@ -175,11 +177,62 @@ def test_a_refresh_is_checked_against_the_other_tasks(
     site.join(per_record, "stays")
     site.approve(with_column(private, "age", type="number", constraints={"minimum": 35}).spec, "stays")
     before = site.hospital.read_policy(), hash_record_files(site.home / "records/stays")
-    options = "--spec", private.file, "--dataset=stays", "--keep-others"
+    options = "--spec", private.file, "--dataset=stays", "--refresh"
     younger = [row | {"age": row["age"] - 15} for row in PILOT_ROWS]
     assert register(site, younger, *options, "--one-row-per-person", exit_code=3) == "breaks_task"
     assert register(site, PILOT_ROWS, *options, exit_code=3) == "breaks_task", "it ends the declaration"
+    url = f"/v1/tasks/{per_record.spec.digest}/dataset?register=true&refresh=true&one_row_per_person=true"
+    upload = write_rows(site.home / "upload.jsonl", younger).read_bytes()
+    response = open_client(API, site.hospital.file).post(url, content=upload)
+    assert (response.status_code, response.json()["code"]) == (409, "breaks_task")
     assert (site.hospital.read_policy(), hash_record_files(site.home / "records/stays")) == before
+
+
+def test_a_refresh_keeps_a_waiver_but_not_for_another_cohort(
+    site: Site, pilot: DraftedTask, private: DraftedTask
+) -> None:
+    site.join(pilot, "stays", PILOT_ROWS)
+    site.approve(private.spec, "stays")
+    options = "--dataset=stays", "--refresh"
+    assert register(site, [*PILOT_ROWS[:49], *PATIENT_ROWS], *options, exit_code=3) == "other_cohort"
+    file = write_rows(site.home / "upload.jsonl", [*PILOT_ROWS[50:], *PATIENT_ROWS])
+    assert len(site.run("dataset", file, "--register", *options)["extended"]) == 3
+    assert site.hospital.list_datasets()[0].records == 150
+    assert [refusal(site, each) for each in (pilot, private)] == [None, None]
+
+    train = site.home / "records/stays/train.jsonl"
+    train.write_text(train.read_text() * 2)
+    assert register(site, PATIENT_ROWS, "--spec", pilot.file, *options, exit_code=3) == "other_cohort"
+    assert refusal(site, pilot) is Rule.PRIVACY
+
+
+def test_tasks_keep_running_during_and_after_an_interrupted_refresh(site: Site, pilot: DraftedTask) -> None:
+    def write_one(folder: Path, files: dict[str, list[bytes]]) -> None:
+        assert refusal(site, pilot) is None
+        write_lines(folder, {"heldout.jsonl": files["heldout.jsonl"]})
+        raise OSError
+
+    site.join(pilot, "stays", PILOT_ROWS)
+    later, options = [*PILOT_ROWS, *PATIENT_ROWS], ("--dataset=stays", "--refresh")
+    with patch("tier_local.tasks.check.write_lines", write_one):
+        register(site, later, *options, exit_code=2)
+    assert refusal(site, pilot) is None
+    register(site, later, *options)
+    assert (refusal(site, pilot), site.hospital.list_datasets()[0].records) == (None, 200)
+    assert site.hospital.read_policy().datasets["stays"].refresh_digests == ()
+
+
+def test_only_a_policy_token_puts_other_records_under_an_approval(site: Site, private: DraftedTask) -> None:
+    site.approve(private.spec, "stays")
+    client, operator = open_client(API, site.hospital.file), authorize(site.hospital.file, Scope.OPERATE)
+    url = f"/v1/tasks/{private.spec.digest}/dataset?register=true&revoke_others=true"
+    job = client.post(url, content=private.rows.read_bytes(), headers=operator).headers["Location"]
+    assert client.get(job, params={"wait_s": 120}).json()["state"] == "succeeded"
+    before = hash_record_files(site.home / "records/stays")
+    others = write_rows(site.home / "upload.jsonl", PATIENT_ROWS).read_bytes()
+    response = client.post(url, content=others, headers=operator)
+    assert (response.status_code, response.json()["code"]) == (409, "dataset_in_use")
+    assert hash_record_files(site.home / "records/stays") == before
 
 
 def test_a_waiver_covers_the_same_export_again_but_no_other(site: Site, pilot: DraftedTask) -> None:
@@ -381,14 +434,14 @@ def test_zipped_dicom_is_registered_by_patient_and_without_metadata(site: Site, 
     site.approve(task.spec, "scans")
     client = open_client(API, site.hospital.file)
 
-    def upload(modality: str) -> str:
+    def upload(modality: str) -> Any:
         folder = write_folder(tmp_path / modality, lambda n: make_dicom(n, Modality=modality), count=80)
         archive = Path(shutil.make_archive(folder, "zip", folder)).read_bytes()
-        job = client.post(f"/v1/tasks/{task.spec.digest}/dataset?register=true", content=archive)
-        return client.get(job.headers["Location"], params={"wait_s": 120}).json()["state"]
+        return client.post(f"/v1/tasks/{task.spec.digest}/dataset?register=true", content=archive)
 
-    assert upload("CT") == "succeeded"
+    job = upload("CT").headers["Location"]
+    assert client.get(job, params={"wait_s": 120}).json()["state"] == "succeeded"
     before = hash_record_files(site.home / "records/scans")
-    assert (upload("MR"), hash_record_files(site.home / "records/scans")) == ("failed", before)
+    assert (upload("MR").status_code, hash_record_files(site.home / "records/scans")) == (422, before)
     assert not any(b"secret1" in each.read_bytes().lower() for each in site.home.rglob("*") if each.is_file())
     assert site.hospital.withdraw([], [], [], ["SECRET1"], dry_run=False).records == 2
