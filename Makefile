@@ -161,7 +161,8 @@ sbom-%: wheel $(TOOLS)/.ready
 	  --output-file dist/collegium-$(VERSION)-$*.cdx.json
 
 .PHONY: images
-images: wheel ## build the hub, node and hospital container images; IMAGES=hub, ENGINE=docker, BUILD_OPTIONS=…
+images: wheel $(EVM)/node_modules/.ready ## build the hub, node and hospital container images; IMAGES=hub, ENGINE=docker, BUILD_OPTIONS=…
+	install -m 755 $(EVM)/node_modules/@foundry-rs/anvil-*/bin/anvil dist/anvil
 	for role in $(IMAGES); do \
 	  $(ENGINE) build $(BUILD_OPTIONS) --file deploy/containers/Containerfile --target $$role \
 	    --tag localhost/collegium-$$role:$(VERSION) . || exit; \

@@ -7,7 +7,9 @@ import ssl
 import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -227,21 +229,54 @@ def test_proxy_serves_the_chain(hub: HubFolder, tmp_path: Path) -> None:
             connect_chain(config.model_copy(update={"hub_url": "https://elsewhere"})).node(MEMBERS[0])
 
 
-def test_busy_client_delays_only_its_own_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.system
+def test_busy_outsider_delays_neither_members_nor_the_hub(
+    hub: HubFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    require_program("nginx")
     monkeypatch.setattr("deploy.hub.builtin_chain.gateway._MAX_QUEUE_S", 0)
-    port = reserve_port()
+    settings, outsiders, members = hub.settings, ["127.0.0.2", "127.0.0.3"], ["127.0.0.4", "127.0.0.5"]
+    (proxy := ProxySettings.from_settings(settings)).write()
+    (addresses := proxy.superlink_nodes / ".addresses").mkdir(parents=True)
+    for address in members:
+        (addresses / address).touch()
 
     def post(method: str, address: str | None) -> Any:
-        headers = {"X-Forwarded-For": address} if address else {}
-        return client.post(f"http://127.0.0.1:{port}", json={"method": method}, headers=headers).json()
+        url = f"https://127.0.0.1:{settings.proxy_address[1]}/v1/rpc" if address else hub.anvil.rpc_url
+        transport = httpx.HTTPTransport(verify=False, local_address=address)
+        with httpx.Client(transport=transport, timeout=60) as client:
+            return client.post(url, json={"method": method}, headers={"Collegium-Member": "1"}).json()
 
     def read(method: str) -> dict[str, object]:
-        meanwhile = ("192.0.2.1", "192.0.2.2", None) if method == "eth_getLogs" else ()
-        return {"result": ["result" in post("eth_chainId", each) for each in meanwhile]}
+        meanwhile = (*outsiders, *members, None) if method == "eth_getLogs" else ()
+        return {"result": [each for each in meanwhile if "result" not in post("eth_chainId", each)]}
 
-    with serve_chain(Mock(read=read), port), httpx.Client(trust_env=False) as client:
-        assert post("eth_getLogs", "192.0.2.1")["result"] == [False, True, True]
-        assert "result" in post("eth_chainId", "192.0.2.1")
+    with serve_chain(Mock(read=read), settings.chain_port), running(proxy.command(), settings.proxy_address):
+        assert post("eth_getLogs", outsiders[0])["result"] == outsiders
+        assert post("eth_getLogs", members[0])["result"] == members[:1]
+
+
+def test_outsiders_leave_the_chain_idle_for_as_long_as_they_use_it() -> None:
+    port, calls = reserve_port(), []
+
+    def read(_method: str) -> dict[str, object]:
+        start_s = time.monotonic()
+        time.sleep(0.05)
+        calls.append((start_s, time.monotonic()))
+        return {"result": []}
+
+    def post(number: int) -> None:
+        batch, headers = [{"method": "eth_getLogs"}] * 2, {"X-Forwarded-For": f"192.0.2.{number}"}
+        client.post(f"http://127.0.0.1:{port}", json=batch, headers=headers)
+
+    with (
+        serve_chain(Mock(read=read), port),
+        httpx.Client(trust_env=False) as client,
+        ThreadPoolExecutor(3) as pool,
+    ):
+        list(pool.map(post, range(3)))
+    assert len(calls) > 2
+    assert all(later - end >= end - start for (start, end), (later, _) in pairwise(sorted(calls)))
 
 
 def test_block_that_cannot_be_saved_is_never_shown(hub: HubFolder) -> None:

@@ -30,7 +30,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.middleware.base import BaseHTTPMiddleware, RequestResponseEndpoint
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from tier_global.flower_patches.long_polling import ACQUIRE_TASK_PATH, LongPolls
@@ -47,6 +47,8 @@ _REGISTER_PATH = "/v1/fleet/register-node"
 _FLEET_PREFIX = "/v1/fleet/"
 _NODE_LIST_PATH = "/collegium/nodes"
 _MAX_SECONDS = 1e12
+_CLIENT_HEADER = "Collegium-Client"
+"""The IP address from which the reverse proxy received a request."""
 
 
 class RegisteredNodesMiddleware:
@@ -88,6 +90,25 @@ class RegisteredNodesMiddleware:
             self._last_logged_minute[node_id] = minute
             logging.getLogger("flwr").warning("according to an unverified request, %s", description)
         return description
+
+
+class NodeAddressMiddleware:
+    """Records the IP address of each Fleet API request that succeeds, and so has a valid signature."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Forward a request, and watch the status of its response."""
+
+        async def record_and_send(part: Message) -> None:
+            if part.get("status") == HTTPStatus.OK and (node_id := _find_sender(scope)) is not None:
+                address = Request(scope).headers.get(_CLIENT_HEADER, "")
+                scope["app"].state.linkstate_factory.state().record_address(node_id, address)
+            await send(part)
+
+        is_from_node = scope["type"] == "http" and scope["path"].startswith(_FLEET_PREFIX)
+        await self._app(scope, receive, record_and_send if is_from_node else send)
 
 
 class NodeListEndpoint:

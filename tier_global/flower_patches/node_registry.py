@@ -4,7 +4,8 @@ Replaces: ``create_node`` and ``delete_node`` of ``flwr.server.superlink.linksta
 
 Why: Flower's in-memory state loses all registrations on a restart, fails to delete a node that never
 connected, and never accepts a deleted node's key again. The reverse proxy also uses the files, to reject
-unregistered keys (``deploy/proxy/nginx.conf.template``).
+unregistered keys (``deploy/proxy/nginx.conf.template``). It recognizes members' calls to the built-in chain
+by a second folder, with a file per IP address from which a node has authenticated.
 
 Tests: ``tests/unit/tier_global/flower_patches/test_node_registry.py``.
 """
@@ -12,6 +13,8 @@ Tests: ``tests/unit/tier_global/flower_patches/test_node_registry.py``.
 import base64
 import json
 import logging
+import re
+import shutil
 from pathlib import Path
 
 from flwr.server.superlink.linkstate import InMemoryLinkState
@@ -27,6 +30,10 @@ _NAME_CHARACTERS = 200
 """A file is named after the end of the base64-encoded key, since names are limited to 255 bytes."""
 _FOLDER_MODE = 0o711
 """The proxy runs as another user: it may test whether a file exists, but not list or read any."""
+_ADDRESSES_FOLDER = ".addresses"
+_MAX_ADDRESSES = 4
+"""Per node, which may reach the hub through several proxies."""
+_IP_ADDRESS = re.compile(r"[0-9a-f:][0-9a-f:.]{1,44}")
 
 
 class PersistentNodeState(InMemoryLinkState):
@@ -39,6 +46,9 @@ class PersistentNodeState(InMemoryLinkState):
         super().__init__(federation_manager, object_store)
         self.folder.mkdir(parents=True, exist_ok=True)
         self.folder.chmod(_FOLDER_MODE)
+        # After a restart, every node authenticates again.
+        self._addresses: dict[int, list[str]] = {}
+        shutil.rmtree(self.folder / _ADDRESSES_FOLDER, ignore_errors=True)
         for file in self.folder.iterdir():
             try:
                 if file.name.startswith(PARTIAL_PREFIX):
@@ -104,6 +114,27 @@ class PersistentNodeState(InMemoryLinkState):
             self._file(key := self.nodes[node_id].public_key).unlink(missing_ok=True)
             # Let the key be registered again, as it could be after a restart.
             del self.node_public_key_to_node_id[key]
+            self._set_addresses(node_id, [])
+
+    def record_address(self, node_id: int, address: str) -> None:
+        """Tell the proxy that a node has authenticated from an IP address. Its oldest one is forgotten."""
+        with self.lock:
+            if address not in (known := self._addresses.get(node_id, [])) and _IP_ADDRESS.fullmatch(address):
+                self._set_addresses(node_id, [*known, address][-_MAX_ADDRESSES:])
+
+    def _set_addresses(self, node_id: int, addresses: list[str]) -> None:
+        folder, changed = self.folder / _ADDRESSES_FOLDER, self._addresses | {node_id: addresses}
+        try:
+            for address in set(self._addresses.get(node_id, [])).difference(*changed.values()):
+                (folder / address).unlink(missing_ok=True)
+            for address in addresses:
+                folder.mkdir(exist_ok=True)
+                folder.chmod(_FOLDER_MODE)
+                (folder / address).touch()
+        except OSError as error:
+            log.error("cannot record a node's address for the built-in chain: %s", error)
+        else:
+            self._addresses = changed
 
     def _file(self, public_key: bytes) -> Path:
         return self.folder / base64.b64encode(public_key).decode()[-_NAME_CHARACTERS:]

@@ -31,6 +31,7 @@ from tier_global.flower_patches.log_filter import LogRateLimitFilter
 from tier_global.flower_patches.long_polling import LongPolls, patch_uvicorn
 from tier_global.flower_patches.middleware import (
     LongPollMiddleware,
+    NodeAddressMiddleware,
     NodeListEndpoint,
     RegisteredNodesMiddleware,
     RepliesOnlyMiddleware,
@@ -68,6 +69,7 @@ def run_patched_superlink(*, authenticates_nodes: bool) -> None:
         lambda: (
             Middleware(NodeListEndpoint, authenticates_nodes=authenticates_nodes),
             Middleware(RegisteredNodesMiddleware),
+            Middleware(NodeAddressMiddleware),
             Middleware(LongPollMiddleware, polls=polls),
             Middleware(RepliesOnlyMiddleware),
         )

@@ -6,7 +6,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -20,6 +20,8 @@ from deploy.hub.builtin_chain.anvil import BLOCK_GAS_LIMIT
 from deploy.hub.builtin_chain.journal import JournaledChain, build_error
 
 MAX_REQUEST_BYTES = 1 << 20
+_MEMBER_HEADER = "Collegium-Member"
+"""Set by nginx if a node has authenticated from the request's address."""
 _MAX_RESPONSE_BYTES = 16 << 20
 _MAX_BATCH_S = 5.0
 _MAX_QUEUE_S = 2.0
@@ -56,7 +58,31 @@ _BODY: TypeAdapter[_Request | list[_Request]] = TypeAdapter(
 )
 
 
-def _respond(chain: JournaledChain, body: bytes, *, is_remote: bool) -> str:
+class _ThrottledChain:
+    """Leaves the chain to other clients for as long as this request has worked, after each of its calls."""
+
+    def __init__(self, chain: JournaledChain) -> None:
+        self._chain, self._since_s = chain, time.monotonic()
+
+    def read(self, method: str, *parameters: object) -> dict[str, Any]:
+        response = self._chain.read(method, *parameters)
+        self.rest()
+        return response
+
+    def send(self, transaction: str) -> dict[str, Any]:
+        response = self._chain.send(transaction)
+        self.rest()
+        return response
+
+    def rest(self) -> None:
+        time.sleep(time.monotonic() - self._since_s)
+        self._since_s = time.monotonic()
+
+
+_Chain = JournaledChain | _ThrottledChain
+
+
+def _respond(chain: _Chain, body: bytes, *, is_remote: bool) -> str:
     try:
         parsed = _BODY.validate_json(body)
     except ValidationError:
@@ -72,7 +98,7 @@ def _respond(chain: JournaledChain, body: bytes, *, is_remote: bool) -> str:
     return f"[{','.join(responses)}]" if isinstance(parsed, list) else responses[0]
 
 
-def _forward(chain: JournaledChain, request: _Request, deadline_s: float, is_remote: bool) -> dict[str, Any]:
+def _forward(chain: _Chain, request: _Request, deadline_s: float, is_remote: bool) -> dict[str, Any]:
     first = request.params[0] if request.params else None
     if request.method in _READS:
         return chain.read(request.method, *request.params)
@@ -95,7 +121,7 @@ def _forward(chain: JournaledChain, request: _Request, deadline_s: float, is_rem
     return build_error("the hub's built-in chain does not offer this method", -32601)
 
 
-def _call(chain: JournaledChain, fields: _Object, block: Sequence[object], gas: int) -> dict[str, Any]:
+def _call(chain: _Chain, fields: _Object, block: Sequence[object], gas: int) -> dict[str, Any]:
     return chain.read("eth_call", {**fields, "gas": hex(gas)}, *block)
 
 
@@ -111,25 +137,28 @@ def _estimate_gas(call: Callable[[int], dict[str, Any]], enough: int, deadline_s
 
 
 class _ClientQueues:
-    """Runs one request per remote address at a time, so that a flood mostly delays its sender."""
+    """Runs one request per remote address at a time, and one of all outsiders, for at most half the time."""
 
     def __init__(self, chain: JournaledChain) -> None:
-        self._chain, self._lock = chain, threading.Lock()
+        self._chain, self._lock, self._outsiders = chain, threading.Lock(), threading.Semaphore()
         self._queues: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
 
-    def respond(self, address: str | None, body: bytes) -> str:
+    def respond(self, address: str | None, body: bytes, *, is_member: bool) -> str:
         """Return the response to a request. The hub's own have no address, and are not queued."""
         if address is None:
             return _respond(self._chain, body, is_remote=False)
         with self._lock:
-            queue = self._queues.setdefault(address, threading.Semaphore())
-        # nginx stops counting a request when its client disconnects, so only the timeout limits the queue.
-        if not queue.acquire(timeout=_MAX_QUEUE_S):
-            return json.dumps(build_error("too many requests from this address", 429))
-        try:
-            return _respond(self._chain, body, is_remote=True)
-        finally:
-            queue.release()
+            own = self._queues.setdefault(address, threading.Semaphore())
+        with ExitStack() as held:
+            # nginx stops counting a request when its client disconnects, so only the timeout limits a queue.
+            for queue in [own] if is_member else [own, self._outsiders]:
+                if not queue.acquire(timeout=_MAX_QUEUE_S):
+                    return json.dumps(build_error("too many requests: try again shortly", 429))
+                held.callback(queue.release)
+            if is_member:
+                return _respond(self._chain, body, is_remote=True)
+            held.callback((throttled := _ThrottledChain(self._chain)).rest)
+            return _respond(throttled, body, is_remote=True)
 
 
 class _Server(ThreadingHTTPServer):
@@ -151,9 +180,8 @@ def serve_chain(chain: JournaledChain, port: int) -> Iterator[None]:
                 return
             # Either the client has left, or the chain has failed, which its next `seal` reports.
             with suppress(OSError):
-                body = queues.respond(
-                    self.headers.get("X-Forwarded-For"), self.rfile.read(int(length))
-                ).encode()
+                address, is_member = self.headers.get("X-Forwarded-For"), _MEMBER_HEADER in self.headers
+                body = queues.respond(address, self.rfile.read(int(length)), is_member=is_member).encode()
                 self.send_response(HTTPStatus.OK)
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(body)))

@@ -214,6 +214,18 @@ def activate_node(client: FleetHttpClient, key: ec.EllipticCurvePrivateKey) -> N
     return Node(node_id=client.ActivateNode(request).node_id)
 
 
+def test_only_a_signature_makes_an_address_a_members(
+    rig: FlowerRig, keys: Keys, member: tuple[FleetHttpClient, Node]
+) -> None:
+    alive = SendNodeHeartbeatRequest(node=member[1], heartbeat_interval=30)
+    headers = {"Content-Type": PROTOBUF_MEDIA_TYPE} | identity_header(keys[0])
+    with httpx.Client(transport=httpx.HTTPTransport(verify=False, local_address="127.0.0.2")) as forger:
+        url = f"https://127.0.0.1:{rig.proxy_port}/v1/fleet/send-node-heartbeat"
+        assert forger.post(url, content=alive.SerializeToString(), headers=headers).status_code == 401
+    assert member[0].SendNodeHeartbeat(alive).success
+    assert os.listdir(rig.proxy_settings.superlink_nodes / ".addresses") == ["127.0.0.1"]
+
+
 def test_member_can_only_push_replies_in_its_own_name(
     member: tuple[FleetHttpClient, Node],
 ) -> None:

@@ -74,6 +74,23 @@ def test_proxy_user_can_check_for_a_node_file_but_not_read_it(folder: Path) -> N
     assert [stat.S_IMODE(each.stat().st_mode) for each in (folder, file)] == [0o711, 0o600]
 
 
+def test_addresses_are_limited_and_end_with_their_last_node(folder: Path) -> None:
+    def list_addresses() -> set[str]:
+        return {each.name for each in folder.glob(".addresses/*")}
+
+    state = start_link_state()
+    keys = (KEY, KEY.replace(b"a", b"b"))
+    first, second = (state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, key, 30) for key in keys)
+    for address in (*(f"192.0.2.{number}" for number in range(6)), "../1", ""):
+        state.record_address(first, address)
+    state.record_address(second, "192.0.2.5")
+    assert list_addresses() == {f"192.0.2.{number}" for number in range(2, 6)}
+    state.delete_node(NOOP_FLWR_AID, first)
+    assert list_addresses() == {"192.0.2.5"}
+    start_link_state()
+    assert not list_addresses()
+
+
 def test_corrupt_file_does_not_affect_other_nodes(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
     start_link_state().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     (folder / "x").write_text("{")
