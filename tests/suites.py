@@ -96,7 +96,7 @@ SUITES = {
         )
     ),
     "training": Suite(("integration/tier_local", "unit/tier_local")),
-    "protocol": Suite(("chain", "property", "unit")),
+    "protocol": Suite(("chain", "formats", "property", "unit")),
     "dashboard": Suite(("browser",)),
     "examples": Suite(("examples",), shares_fixtures=False),
     "bench": Suite(("bench",), shares_fixtures=False),

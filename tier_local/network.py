@@ -21,6 +21,7 @@ from collegium.system.settings_file import (
 )
 from contracts.digests import Digest
 from contracts.sanitize import describe_validation_error
+from contracts.versions import NODE_SETTINGS
 from tier_local.devices import AttnImplementation, DeviceSetting
 from tier_local.errors import InvalidInputError
 from tier_local.files import read_user_text
@@ -205,7 +206,7 @@ class Network(BaseModel):
         """
         try:
             if path.suffix == ".toml":
-                network = read_settings(cls, path, "network")
+                network = read_settings(cls, path, NODE_SETTINGS, "network")
             else:
                 network = cls.model_validate_json(read_user_text(path, "the network file"))
             here = path.resolve().parent

@@ -113,11 +113,12 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
 
     @app.result_command("upgrade")
     def upgrade(config: ConfigOption = None) -> CommandResult:
-        """After installing a new version: check the settings, and regenerate the service files."""
+        """After installing a new version: migrate the settings, and regenerate the service files."""
         import collegium
         from collegium.system.settings_file import find_settings
 
-        notices = _upgrade(machine, load(), find_settings(machine, config))
+        _upgrade_settings(machine, file := find_settings(machine, config))
+        notices = _upgrade(machine, load(), file)
         lines = [f"The {machine} is ready to start with Collegium {collegium.__version__}.", *notices]
         return CommandResult({"version": collegium.__version__, "notices": notices}, "\n".join(lines))
 
@@ -127,6 +128,16 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
 def _open_memory_file() -> BinaryIO:
     """Open a file that has no place on disk. Unbuffered, because a forked process shares its position."""
     return open(os.memfd_create("backup"), "w+b", buffering=0)
+
+
+def _upgrade_settings(machine: "Machine", file: Path) -> None:
+    from collegium.machine.commands import run_as_owner
+    from collegium.system.privileges import resolve_folder
+    from collegium.system.settings_file import upgrade_settings
+    from contracts.versions import HOSPITAL_SETTINGS, NODE_SETTINGS
+
+    home, file_format = resolve_folder(file.parent), NODE_SETTINGS if machine == "node" else HOSPITAL_SETTINGS
+    run_as_owner(home, type(None), lambda: upgrade_settings(home / file.name, file_format))
 
 
 def _upgrade(machine: "Machine", steps: _Maintenance, file: Path) -> list[str]:
@@ -156,6 +167,7 @@ def _restore(
             f"{home} is not empty, and belongs to {owner_name(home)}: move it away", "not_empty"
         )
     notices = run_as_owner(home, list[str], lambda: extract_backup(backup, manifest, home))
+    _upgrade_settings(machine, file)
     steps.finish_restore(file, manifest.folder)
     notices += _upgrade(machine, steps, file)
     run_as_owner(home, type(None), (home / RESTORE_MARKER).unlink)

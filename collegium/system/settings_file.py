@@ -1,6 +1,7 @@
 """Finding, reading and writing a machine's TOML settings file.
 
 The comments in a generated file, and the settings reference, come from the docstrings of the model's fields.
+A file names its format under the key `schema`. One without that key has the format's first version.
 """
 
 import os
@@ -11,6 +12,7 @@ import threading
 import time
 import tomllib
 from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import replace
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -25,9 +27,13 @@ from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 from contracts.errors import ProtocolError
 from contracts.sanitize import describe_validation_error
+from contracts.versions import HUB_SETTINGS, SCHEMA_KEY, Format, FormatError
 
 CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
 Machine = Literal["node", "hospital"]
+
+MIGRATIONS: dict[Format, Callable[[tomlkit.TOMLDocument], None]] = {}
+"""For each version of a settings format after its first, the edit that turns the one before into it."""
 
 _Model = TypeVar("_Model", bound=BaseModel)
 _COMMENT_CHARACTERS = 100
@@ -68,7 +74,12 @@ def find_settings(machine: Machine, given: Path | None) -> Path:
 
 
 def read_settings(
-    model: type[_Model], path: Path, table: str | None = None, *, delegated: Collection[str] = ()
+    model: type[_Model],
+    path: Path,
+    file_format: Format,
+    table: str | None = None,
+    *,
+    delegated: Collection[str] = (),
 ) -> _Model:
     """Read and validate a settings file. Relative paths are resolved against the file's folder.
 
@@ -77,6 +88,7 @@ def read_settings(
     Args:
         model: The pydantic model of the settings.
         path: The TOML file.
+        file_format: The format that it must have.
         table: The table to read; None reads the whole file.
         delegated: Path settings that are exempt from that check, because root switches to their owner before
             using them.
@@ -84,7 +96,7 @@ def read_settings(
     Raises:
         InvalidSettingsError: The file is unusable; the message names the line or the setting.
     """
-    document = _load_toml(path)
+    document = _load_current(path, file_format)
     try:
         settings = model.model_validate(document if table is None else document.get(table, {}))
     except ValidationError as error:
@@ -116,7 +128,7 @@ def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
 
 
 def read_values(path: Path, names: Collection[str], text: str | None = None) -> dict[str, Any]:
-    """Read a TOML settings file into a dict without validating the values; every key must be in ``names``.
+    """Read the hub's settings into a dict without validating the values; every key must be in ``names``.
 
     Args:
         path: The file.
@@ -124,10 +136,10 @@ def read_values(path: Path, names: Collection[str], text: str | None = None) -> 
         text: The file's content, if the caller has read it already.
 
     Raises:
-        InvalidSettingsError: The file is unreadable, is not TOML or has an unknown key, or this process is
-            root and another user could modify the file.
+        InvalidSettingsError: The file is unreadable, is not TOML, has another format or an unknown key, or
+            this process is root and another user could modify the file.
     """
-    values = _load_toml(path, text)
+    values = _load_current(path, HUB_SETTINGS, text)
     for name in values:
         require_known(name, names, str(path))
     return values
@@ -155,9 +167,16 @@ def resolve_paths(folder: Path, settings: _Model) -> _Model:
     return settings.model_copy(update=paths)
 
 
-def render_toml(model: type[BaseModel], values: Mapping[str, Any]) -> str:
-    """Render settings as TOML, each below its description. Unset ones are commented out, with an example."""
+def render_toml(model: type[BaseModel], values: Mapping[str, Any], file_format: Format | None = None) -> str:
+    """Render settings as TOML, each below its description. Unset ones are commented out, with an example.
+
+    Pass `file_format` for the top of a file, and omit it for a table.
+    """
     parts = []
+    if file_format is not None:
+        parts.append(
+            f'# The format of this file, which only `upgrade` changes.\n{SCHEMA_KEY} = "{file_format.tag}"'
+        )
     for name, field in _documented_fields(model):
         lines = textwrap.wrap(_description(field), _COMMENT_CHARACTERS, break_on_hyphens=False)
         lines = [f"# {line}" for line in lines]
@@ -182,10 +201,40 @@ def update_setting(path: Path, name: str, value: object, table: str | None = Non
     """
     document: Any = tomlkit.parse(read_text(path))
     (document if table is None else document[table])[name] = _toml_item(value)
-    old, new = path.read_bytes(), tomlkit.dumps(document).encode()
-    if new == old:
+    _overwrite(path, tomlkit.dumps(document).encode(), ".bak")
+
+
+def migrate_settings(path: Path, text: str, file_format: Format) -> str:
+    """Return the text of the settings file at `path` in the current format, with its comments.
+
+    Raises:
+        InvalidSettingsError: It is not TOML, or its format is newer or unknown.
+    """
+    tag = _load_toml(path, text).get(SCHEMA_KEY, replace(file_format, version=1).tag)
+    try:
+        version = file_format.parse_version(tag)
+    except FormatError as error:
+        raise InvalidSettingsError(f"{path}, {error}", error.code) from error
+    if version == file_format.version:
+        return text
+    document = tomlkit.parse(text)
+    for later in range(version + 1, file_format.version + 1):
+        MIGRATIONS[replace(file_format, version=later)](document)
+    document[SCHEMA_KEY] = file_format.tag
+    return tomlkit.dumps(document)
+
+
+def upgrade_settings(path: Path, file_format: Format) -> None:
+    """Apply `migrate_settings` to a file in place. If it changes, the old one is kept as ``.old``."""
+    _load_toml(path)  # Explains an unreadable or unsafe file.
+    if (migrated := migrate_settings(path, text := read_text(path), file_format)) != text:
+        _overwrite(path, migrated.encode(), ".old")
+
+
+def _overwrite(path: Path, new: bytes, backup_suffix: str) -> None:
+    if new == (old := path.read_bytes()):
         return
-    atomic_write(path.with_name(f"{path.name}.bak"), old, is_private=True)
+    atomic_write(path.with_name(path.name + backup_suffix), old, is_private=True)
     with path.open("r+b") as file:
         # One padded write leaves valid TOML even if this process is killed before it truncates the file.
         file.write(new.ljust(len(old), b"\n"))
@@ -227,6 +276,19 @@ def render_reference(model: type[BaseModel]) -> str:
             default = "none" if field.default is None else f"`{_toml(field.default)}`"
         rows.append(f"| `{name}` | {default} | {_description(field)} |")
     return "\n".join(rows) + "\n"
+
+
+def _load_current(path: Path, file_format: Format, text: str | None = None) -> dict[str, Any]:
+    document = _load_toml(path, text)
+    tag, role = (
+        document.pop(SCHEMA_KEY, replace(file_format, version=1).tag),
+        file_format.name.partition("-")[0],
+    )
+    try:
+        file_format.require_current(tag, f"convert it with `collegium {role} upgrade`")
+    except FormatError as error:
+        raise InvalidSettingsError(f"{path}, {error}", error.code) from error
+    return document
 
 
 def _load_toml(path: Path, text: str | None = None) -> dict[str, Any]:

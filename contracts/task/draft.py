@@ -33,6 +33,7 @@ from contracts.task.defaults import (
 )
 from contracts.task.privacy import MAX_NOISE, DifferentialPrivacy
 from contracts.task.spec import TaskSpec
+from contracts.versions import TASK_SPEC
 
 COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
 """Building a task computes these. A draft that states one builds only to that value."""
@@ -161,7 +162,7 @@ class Draft(BaseModel):
         _fill(
             spec,
             {
-                "schema": "collegium.task/2",
+                "schema": TASK_SPEC.tag,
                 "base_model": {"source": source, "digest": ZERO_DIGEST},
                 "manifest": {"tensors": _PLACEHOLDER_TENSORS},
                 "initial_adapter_digest": ZERO_DIGEST,

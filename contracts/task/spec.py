@@ -35,6 +35,7 @@ from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, Training
+from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
 
@@ -229,6 +230,7 @@ class TaskSpec(SpecModel):
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
+            _require_current_format(error)
             first, *others = error.errors()
             if others and any(str(part).startswith("literal[") for part in first["loc"]):
                 # The field is a keyword or a list, and the list's error says more.
@@ -244,6 +246,16 @@ class TaskSpec(SpecModel):
     def digest(self) -> str:
         """The hash that identifies this task spec: the SHA-256 of its canonical JSON."""
         return sha256_digest(self.canonical_bytes())
+
+
+def _require_current_format(error: ValidationError) -> None:
+    """Raise `InvalidTaskSpecError` if a spec has another format, which would explain its other faults."""
+    for each in error.errors():
+        if each["loc"] == (SCHEMA_KEY,) and each["type"] == "literal_error":
+            try:
+                TASK_SPEC.require_current(each["input"], "draft the task again")
+            except FormatError as cause:
+                raise InvalidTaskSpecError(str(cause), cause.code) from error
 
 
 # RFC 8785 is slow in Python, and a site needs the digest at every check of its policy.

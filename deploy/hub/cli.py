@@ -25,6 +25,8 @@ from collegium.machine.encryption import (
     read_identities,
 )
 from collegium.system.privileges import acting_as
+from collegium.system.settings_file import upgrade_settings
+from contracts.versions import HUB_SETTINGS
 from deploy.hub.components import Component, exec_component, listen_addresses, supervise_components
 from deploy.hub.errors import translate_errors
 from deploy.hub.units import TARGET
@@ -275,12 +277,14 @@ def upgrade(
     recipient: RecipientOption = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """After installing a new version: back up and migrate the database, and regenerate service files.
+    """After installing a new version: migrate the settings and the database, and regenerate service files.
 
     Without --recipient it makes no backup, and refuses if the database needs a migration.
     """
     from deploy.hub.upgrade import upgrade as run
 
+    if (config := settings_file()) is not None:
+        upgrade_settings(config, HUB_SETTINGS)
     created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute(), recipient))
     return CommandResult(
         {"created": created}, "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub"

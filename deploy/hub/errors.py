@@ -8,6 +8,7 @@ from collegium.chain.key_file import ChainKeyError
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
 from collegium.system.privileges import InstallationUnreadableError, UnsafePathError
+from collegium.system.settings_file import InvalidSettingsError
 from collegium.system.setup import SystemSetupError
 from collegium.web.errors import ApiError
 from contracts.errors import ProtocolError
@@ -25,7 +26,12 @@ def translate_errors() -> Iterator[None]:
             yield
     except SystemSetupError as error:
         raise CommandError(str(error)) from error
-    except (UnsafePathError, InstallationUnreadableError, OtherContractVersionError) as error:
+    except (
+        UnsafePathError,
+        InstallationUnreadableError,
+        InvalidSettingsError,
+        OtherContractVersionError,
+    ) as error:
         raise bad_input(str(error), error.code) from error
     except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error

@@ -19,13 +19,14 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.machine.encryption import UNENCRYPTED_NOTICE, read_chunks
 from collegium.system.privileges import acting_as
-from collegium.system.settings_file import read_values
+from collegium.system.settings_file import migrate_settings, read_values
 from collegium.system.text_file import decode_text
 from collegium.verify.anchors import read_anchors
 from collegium.web.audit_context import build_local_context
 from collegium.web.errors import DatabaseUnavailableError
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
+from contracts.versions import HUB_SETTINGS
 from deploy.hub import chain, steps
 from deploy.hub.backup import (
     CHAIN_FILE,
@@ -95,7 +96,8 @@ def restore(
     if config.exists():
         source, text = config, config.read_bytes()
     elif secrets is not None:
-        source, text = secrets.folder, secrets.read(SETTINGS_FILE)
+        source = secrets.folder
+        text = migrate_settings(source, decode_text(secrets.read(SETTINGS_FILE)), HUB_SETTINGS).encode()
     else:
         raise bad_input(f"there is no {config}: give the key backup with --keys", "no_hub")
     settings = trust_ca_file(

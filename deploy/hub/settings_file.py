@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 from collegium.system.settings_file import render_reference, render_toml
+from contracts.versions import HUB_SETTINGS
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
@@ -66,7 +67,7 @@ def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, ob
 
 def render_settings_file(values: dict[str, object]) -> str:
     """Render hub.toml, with every setting below its description."""
-    return _HEAD + render_toml(Settings, values)
+    return _HEAD + render_toml(Settings, values, HUB_SETTINGS)
 
 
 def render_settings_page() -> str:

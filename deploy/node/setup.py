@@ -23,6 +23,7 @@ from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
+from contracts.versions import NODE_SETTINGS
 from tier_global.cli.doctor import describe_council
 from tier_global.cli.membership import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
@@ -257,7 +258,7 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
         create_flower_key(folder / flower_key)
     if options.server is not None:
         _make_federation(folder, invite.network, *options.server)
-    text = render_toml(NodeConfig, settings | {"address": (owner or key).address})
+    text = render_toml(NodeConfig, settings | {"address": (owner or key).address}, NODE_SETTINGS)
     text += "\n[network]\n\n" + render_toml(Network, network)
     # Private, because an RPC URL often contains an API key.
     atomic_write(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)

@@ -8,6 +8,7 @@ from fastapi import APIRouter, Response
 import collegium
 from collegium.web.errors import DatabaseUnavailableError
 from contracts.api.health import VERSION_HEADER, HealthResponse, ReadyResponse
+from contracts.versions import NODE_MESSAGES
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
@@ -22,7 +23,7 @@ open_router = APIRouter(tags=["health"], route_class=OpenRoute)
 @router.get("/healthz", operation_id="health")
 async def health(response: Response) -> HealthResponse:
     """Liveness probe. Always returns 200, with the hub's version in the header `Collegium-Version`."""
-    response.headers[VERSION_HEADER] = collegium.__version__
+    response.headers[VERSION_HEADER] = NODE_MESSAGES.label(collegium.__version__)
     return HealthResponse(status="ok")
 
 

@@ -20,6 +20,7 @@ import pytest
 
 import collegium
 from contracts.digests import file_digest
+from contracts.versions import NODE_MESSAGES, SITE_MESSAGES
 from deploy.demo import random_llama, toy_data
 from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, WAIT_S, Consortium, consortium
 from tests.deploy.machines import SOURCES, Machine, boot, run_together
@@ -222,7 +223,8 @@ def test_first_model_takes_at_most_40_commands_and_the_waivers(deployed: Consort
 def test_hub_knows_every_version(deployed: Consortium) -> None:
     for node in deployed.request("GET", "/v1/nodes").json()["items"]:
         status = deployed.request("GET", f"/v1/nodes/{node['node']}/sites").json()
-        assert status["version"] == status["sites"][0]["version"] == collegium.__version__
+        assert status["version"] == NODE_MESSAGES.label(collegium.__version__)
+        assert status["sites"][0]["version"] == SITE_MESSAGES.label(collegium.__version__)
 
 
 def test_restore_never_writes_with_roots_privileges(deployed: Consortium) -> None:

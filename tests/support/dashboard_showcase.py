@@ -17,6 +17,7 @@ from contracts.protocol.messages import Enrolment
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
+from contracts.versions import NODE_MESSAGES, SITE_MESSAGES
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.governance.council.service import GovernanceActionService
@@ -127,12 +128,16 @@ def report_status(
     """Report the status of a network's two hospitals; `problem` applies to the second."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
-        {"name": f"{name} General", "shares_summary": True, "version": __version__},
+        {"name": f"{name} General", "shares_summary": True, "version": SITE_MESSAGES.label(__version__)},
         {"name": f"{name} West", "problem": problem},
     ]
     expires_unix_s = services.clock.now_unix_s() + days_left * DAY_S
     status = NetworkStatus.model_validate(
-        {"sites": sites, "certificate_expires_unix_s": expires_unix_s, "version": __version__}
+        {
+            "sites": sites,
+            "certificate_expires_unix_s": expires_unix_s,
+            "version": NODE_MESSAGES.label(__version__),
+        }
         | {"jobs": jobs, "tasks": tasks}
     )
     with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):

@@ -29,7 +29,7 @@ from collegium.verify.deployed import describe_wrong_contracts
 from contracts.api.health import VERSION_HEADER
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
-from contracts.versions import Version, are_compatible, describe_mismatch
+from contracts.versions import NODE_MESSAGES, Version, describe_mismatch
 from tier_global.cli.hub_link import connect_hub, request_token
 from tier_global.cli.inner_checks import run_inner_checks
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
@@ -193,9 +193,10 @@ def _check_version(header: str | None) -> Check:
         hub_version: str = TypeAdapter(Version).validate_python(header)
     except ValidationError:
         return note("version", f"the hub's response has no valid {VERSION_HEADER} header")
-    if are_compatible(hub_version, collegium.__version__):
-        return ok("version", f"the node runs {collegium.__version__}, and the hub {hub_version}")
-    return failed("version", describe_mismatch(hub=hub_version, node=collegium.__version__))
+    version = NODE_MESSAGES.label(collegium.__version__)
+    if NODE_MESSAGES.is_used_by(hub_version):
+        return ok("version", f"the node runs {version}, and the hub {hub_version}")
+    return failed("version", describe_mismatch(hub=hub_version, node=version))
 
 
 def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check:

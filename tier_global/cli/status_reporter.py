@@ -22,6 +22,7 @@ from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, Si
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import sanitize_excerpt
+from contracts.versions import NODE_MESSAGES
 from tier_global.cli.hub_link import open_operator_client, request_token
 from tier_global.cli.sandboxed_calls import open_sandboxed, open_status_query
 from tier_global.cli.validation import MAX_JOB_S, TaskEndScheduler, deliver_model, report_validation
@@ -111,7 +112,10 @@ class StatusReporter:
         }
         status = merge_heartbeats(observed, heartbeats, self._clock.now_unix_s())
         status = status.model_copy(
-            update={"jobs": read_job_progress(self._state_folder), "version": collegium.__version__}
+            update={
+                "jobs": read_job_progress(self._state_folder),
+                "version": NODE_MESSAGES.label(collegium.__version__),
+            }
         )
         if status != self._reported:
             self._hub.report_sites(self._node, status)

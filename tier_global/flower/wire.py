@@ -4,12 +4,15 @@ A message is a single ConfigRecord named ``message`` with a single string named 
 untrusted: it never determines the size of an allocation, and nothing is unpickled.
 """
 
+from contextlib import suppress
 from typing import TypeVar
 
 from flwr.app import ConfigRecord, RecordDict
-from pydantic import TypeAdapter, ValidationError
+from pydantic import BaseModel, TypeAdapter, ValidationError
 
+import collegium
 from contracts.sanitize import describe_validation_error
+from contracts.versions import NODE_MESSAGES, Version, describe_mismatch
 from tier_global.errors import MalformedMessageError
 from tier_global.rounds.exchange import Reply, Request
 
@@ -23,6 +26,12 @@ _JSON = "json"
 Message = TypeVar("Message", Request, Reply)
 _REQUEST: TypeAdapter[Request] = TypeAdapter(Request)
 _REPLY: TypeAdapter[Reply] = TypeAdapter(Reply)
+
+
+class _Sender(BaseModel):
+    """The part of a request that every message format has."""
+
+    hub_version: Version
 
 
 def encode(message: Request | Reply) -> RecordDict:
@@ -58,4 +67,9 @@ def _decode(records: RecordDict, adapter: TypeAdapter[Message]) -> Message:
     try:
         return adapter.validate_json(text)
     except ValidationError as error:
+        with suppress(ValidationError):
+            hub = _Sender.model_validate_json(text).hub_version
+            if adapter is _REQUEST and not NODE_MESSAGES.is_used_by(hub):
+                node = NODE_MESSAGES.label(collegium.__version__)
+                raise MalformedMessageError(describe_mismatch(hub=hub, node=node)) from error
         raise MalformedMessageError(describe_validation_error(error, "the message")) from error

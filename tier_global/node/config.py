@@ -11,6 +11,7 @@ from collegium.system.settings_file import InvalidSettingsError, read_settings
 from contracts.digests import Digest, sha256_digest
 from contracts.protocol.invite import HttpUrl
 from contracts.protocol.messages import Address
+from contracts.versions import NODE_SETTINGS
 from tier_global.errors import SetupError
 
 SETTINGS_FILE = "node.toml"
@@ -96,7 +97,7 @@ class NodeConfig(BaseModel):
             SetupError: The file is missing or invalid, or names an unsafe path.
         """
         try:
-            config = read_settings(cls, path, delegated=["server_kit"])
+            config = read_settings(cls, path, NODE_SETTINGS, delegated=["server_kit"])
         except InvalidSettingsError as error:
             raise SetupError(str(error)) from error
         config._file = path.resolve()

@@ -31,7 +31,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.recipe import Recipe
 from contracts.traffic import Activity, Tier, Traffic
-from contracts.versions import are_compatible, describe_mismatch
+from contracts.versions import NODE_MESSAGES, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.inner import InnerProcess
@@ -432,5 +432,6 @@ def _upload_sealed_files(stored: StoredProposal, files: RoundFiles) -> None:
 
 
 def _require_compatible(hub_version: str) -> None:
-    if not are_compatible(hub_version, version := collegium.__version__):
+    if not NODE_MESSAGES.is_used_by(hub_version):
+        version = NODE_MESSAGES.label(collegium.__version__)
         raise NodeRefusalError("incompatible_version", describe_mismatch(hub=hub_version, node=version))

@@ -25,7 +25,7 @@ from contracts.protocol.messages import (
 )
 from contracts.sanitize import sanitize_line
 from contracts.traffic import Communication
-from contracts.versions import Version
+from contracts.versions import NODE_MESSAGES, Version
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
@@ -44,7 +44,7 @@ class _Exchange(BaseModel):
 class _WorkRequest(_Exchange):
     grant: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_\-]{1,200}$"), Field(repr=False)]
     """A token that gives access to the round's files at the hub."""
-    hub_version: Version = Field(default_factory=lambda: collegium.__version__)
+    hub_version: Version = Field(default_factory=lambda: NODE_MESSAGES.label(collegium.__version__))
 
 
 class WorkReply(_Exchange):

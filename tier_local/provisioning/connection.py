@@ -21,7 +21,7 @@ from collegium.http.ca_bundle import describe_certificate_error, is_unknown_ca
 from collegium.http.proxies import find_proxy
 from collegium.http.tunnel import ProxyError, open_tunnel
 from collegium.system.relay import connect_to_supervisor, serve_sandbox, splice
-from contracts.versions import Version, are_compatible, describe_mismatch
+from contracts.versions import SITE_MESSAGES, Version, describe_mismatch
 from tier_local.errors import InvalidInputError, ServerUnavailableError
 from tier_local.network import SiteName
 from tier_local.provisioning.kit import Kit, Role
@@ -71,7 +71,7 @@ class _Greeting(BaseModel):
     # Unknown fields are ignored, so that any two versions can tell each other that they do not match.
     model_config = ConfigDict(frozen=True, ser_json_bytes="base64", val_json_bytes="base64")
 
-    version: Version = Field(default_factory=lambda: collegium.__version__)
+    version: Version = Field(default_factory=lambda: SITE_MESSAGES.label(collegium.__version__))
 
     def send(self, connection: ssl.SSLSocket) -> None:
         connection.sendall(self.model_dump_json().encode() + b"\n")
@@ -95,8 +95,8 @@ class ClientGreeting(_Greeting):
 
     @property
     def is_compatible(self) -> bool:
-        """Whether the client has the same major and minor version as this process."""
-        return are_compatible(self.version, collegium.__version__)
+        """Whether the client has the same message format as this process."""
+        return SITE_MESSAGES.is_used_by(self.version)
 
 
 class ServerGreeting(_Greeting):

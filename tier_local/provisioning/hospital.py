@@ -15,6 +15,7 @@ from collegium.system.files import atomic_write, locked_folder
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import BaseModelSpec
+from contracts.versions import HOSPITAL_SETTINGS
 from tier_local.data.records import RECORD_FILES
 from tier_local.devices import AttnImplementation, DeviceSetting, require_device_files, requires_gpu
 from tier_local.errors import InvalidInputError
@@ -106,7 +107,7 @@ class HospitalSettings(BaseModel):
     def read(cls, path: Path) -> Self:
         """Read a settings file and make its paths absolute. Raises `InvalidInputError`."""
         try:
-            return read_settings(cls, path)
+            return read_settings(cls, path, HOSPITAL_SETTINGS)
         except InvalidSettingsError as error:
             raise InvalidInputError(str(error)) from error
 
@@ -170,7 +171,7 @@ def render_settings(values: Mapping[str, object]) -> str:
         HospitalSettings.model_validate({name: value for name, value in values.items() if value is not None})
     except ValidationError as error:
         raise InvalidInputError(describe_validation_error(error)) from None
-    return _SETTINGS_HEADER + render_toml(HospitalSettings, values)
+    return _SETTINGS_HEADER + render_toml(HospitalSettings, values, HOSPITAL_SETTINGS)
 
 
 def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:

@@ -5,11 +5,10 @@ from dataclasses import dataclass
 
 from sqlalchemy import case, select
 
-import collegium
 from collegium.web.errors import NotFoundError
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
 from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress
-from contracts.versions import are_compatible
+from contracts.versions import NODE_MESSAGES
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -104,14 +103,14 @@ class StatusService:
 def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, NetworkStatusResponse]:
     """Return the last reported status of one network or of all, keyed by node address."""
     only = {} if node is None else {"node": node}
-    sites, hub_version = defaultdict(list), collegium.__version__
+    sites = defaultdict(list)
     for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
         sites[site.node].append(SiteResponse.model_validate(site))
     return {
         contact.node: NetworkStatusResponse.from_source(
             contact,
             sites=sites[contact.node],
-            is_compatible=are_compatible(contact.version or hub_version, hub_version),
+            is_compatible=contact.version is None or NODE_MESSAGES.is_used_by(contact.version),
         )
         for contact in unit.scalars(select(Contact).filter_by(**only))
     }

@@ -4,7 +4,10 @@ import json
 from pathlib import Path
 
 from collegium.system.files import atomic_write
-from tier_local.site.policy.schema import OLD_SCHEMA, load_fields
+from contracts.versions import POLICY
+from tier_local.site.policy.schema import load_fields
+
+OLD_SCHEMA = "collegium.policy/1"
 
 
 def build_default_policy(site: str) -> dict[str, object]:
@@ -13,7 +16,7 @@ def build_default_policy(site: str) -> dict[str, object]:
     Every data set requires differential privacy, no plugin is approved, and error messages are not shared.
     """
     return {
-        "schema": "collegium.policy/2",
+        "schema": POLICY.tag,
         "site": site,
         "grants": {},
         "datasets": {},

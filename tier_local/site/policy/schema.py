@@ -38,6 +38,7 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource, Precision
 from contracts.task.privacy import TargetDelta
 from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName, Training
+from contracts.versions import POLICY, SCHEMA_KEY
 from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.rules import Rule
@@ -47,7 +48,6 @@ MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON = 10, 20
 """The highest limits that a policy may set. Higher ones would amount to a waiver without its disclosure."""
 KILL_SWITCH_FILE = "STOP"
 """All work is refused while this file exists next to the policy. It is fixed, so a pause needs no policy."""
-OLD_SCHEMA = "collegium.policy/1"
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
@@ -501,11 +501,8 @@ def parse_policy(data: str) -> Policy:
     """Parse a policy from JSON. Raises `ValueError`, which names the invalid field."""
     try:
         fields = load_fields(data)
-        if isinstance(fields, dict) and fields.get("schema") == OLD_SCHEMA:
-            raise ValueError(
-                f"{OLD_SCHEMA} is an earlier version's schema; `collegium hospital upgrade` converts it. "
-                "The limits are kept, and you then approve your tasks again"
-            )
+        if isinstance(fields, dict) and SCHEMA_KEY in fields:
+            POLICY.require_current(fields[SCHEMA_KEY], "convert it with `collegium hospital upgrade`")
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(describe_validation_error(error, "the policy")) from None

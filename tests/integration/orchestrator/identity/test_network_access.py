@@ -117,9 +117,9 @@ def test_tokens_and_webhooks_end_with_the_networks_access(rig: Rig, operator: Te
     assert [each["node"] for each in rig.get("/v1/webhooks")["items"]] == [None]
 
 
-def test_hub_flags_a_node_of_another_minor_version(operator: TestClient) -> None:
+def test_hub_flags_a_node_of_another_message_format(operator: TestClient) -> None:
     own = operator.get("/healthz").headers["Collegium-Version"]
-    for version, is_compatible in ((own, True), ("99.0.0", False)):
+    for version, is_compatible in ((own, True), (f"9{own}", True), (f"{own}0", False)):
         report = {"version": version, "sites": [{"name": "north", "version": version}]}
         status = operator.put(f"/v1/nodes/{NODE}/sites", json=report).json()
         assert (status["sites"][0]["version"], status["is_compatible"]) == (version, is_compatible)

@@ -21,8 +21,8 @@ from tier_local.hospital import maintenance
 from tier_local.hospital.api import API
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
-from tier_local.site.policy.defaults import build_default_policy, write_policy
-from tier_local.site.policy.schema import OLD_SCHEMA, read_policy, require_kill_switch_off
+from tier_local.site.policy.defaults import OLD_SCHEMA, build_default_policy, write_policy
+from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 
 FAULTS = ("invalid policy", "no policy", "invalid settings", "moved policy", "locked log", "broken log")
 

@@ -96,7 +96,7 @@ def test_only_the_node_learns_which_sites_are_connected(federation: Federation) 
     assert probe_server(federation.kits[SITE])[1].sites == {}
 
 
-def test_other_minor_version_is_refused(federation: Federation) -> None:
+def test_other_message_format_is_refused(federation: Federation) -> None:
     with pytest.raises(ConnectionFailedError, match=r"0\.0\.7") as raised:
         connect_to_server(federation.kits[SITE], ClientGreeting(purpose="main", version="0.0.7"))
     assert raised.value.code == "incompatible_version"

@@ -62,7 +62,7 @@ def test_invalid_setting_is_named(config: Path, text: str | None, expected: str)
 
 def test_new_file_documents_every_setting_and_its_value(config: Path) -> None:
     text = render_settings_file(initial_settings(config, {}))
-    assert re.findall(r"^# .*\n#?(\w+) = ", text, re.MULTILINE) == list(Settings.model_fields)
+    assert re.findall(r"^# .*\n#?(\w+) = ", text, re.MULTILINE) == ["schema", *Settings.model_fields]
     config.write_text(text)
     as_written = load_settings()
     config.write_text(re.sub(r'^#(?=\w+ = (?!""))', "", text, flags=re.MULTILINE))

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+import collegium
 from collegium.client.errors import HubUnavailableError
 from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
@@ -14,6 +15,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, Standing
 from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import RoundView
+from contracts.versions import NODE_MESSAGES
 from tests.support import global_sim
 from tests.support.global_sim import (
     DOMAIN,
@@ -321,11 +323,13 @@ def test_own_adapter_is_validated_before_signing(sim: Sim, monkeypatch: pytest.M
     assert refusal_code(send(sim, train_request())) == "inner_failed"
 
 
-def test_hub_may_differ_only_in_the_patch_version(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("collegium.__version__", "1.2.0")
-    minor, patch = (train_request().model_copy(update={"hub_version": each}) for each in ("1.20.0", "1.2.7"))
-    assert refusal_code(send(sim, minor)) == "incompatible_version"
-    assert not isinstance(send(sim, patch), RefusalReply)
+def test_hub_may_differ_in_its_release_but_not_in_its_messages(sim: Sim) -> None:
+    def send_as(version: str) -> Any:
+        return send(sim, train_request().model_copy(update={"hub_version": version}))
+
+    for other in (collegium.__version__, NODE_MESSAGES.label(collegium.__version__) + "0"):
+        assert refusal_code(send_as(other)) == "incompatible_version"
+    assert not isinstance(send_as(NODE_MESSAGES.label("99.0.0")), RefusalReply)
 
 
 def test_unreachable_chain_is_reported(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,63 @@
+"""This release upgrades the saved hub, node and hospital of every release, and loses nothing."""
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.hub.builtin_chain.service import ensure_chain_runs
+from orchestrator.settings import load_settings
+from tests.formats import saved_states
+from tests.formats.schemas import STATES
+from tests.integration.collegium.machine.test_backup import run
+from tests.support.backup_keys import RECIPIENT
+from tests.support.node_settings import set_settings, settings_in
+from tier_global.node.config import NodeConfig
+from tier_global.node.factory import open_node_database
+
+RELEASES = sorted(each.name for each in STATES.iterdir())
+
+
+def load(release: str, role: str, folder: Path) -> tuple[Path, Any]:
+    facts = json.loads((STATES / release / saved_states.FACTS_FILE).read_text())
+    return saved_states.load_folder(STATES / release / role, folder / role), facts[role]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_hub(release: str, tmp_path: Path) -> None:
+    home, facts = load(release, "hub", tmp_path)
+    ports = {f"COLLEGIUM_{name}PORT": str(reserve_port()) for name in ("", "CHAIN_", "SUPERLINK_", "PROXY_")}
+    with patch.dict(os.environ, ports, COLLEGIUM_CONFIG=str(home / "hub.toml")):
+        run("hub", "upgrade", "--recipient", RECIPIENT)
+        with ensure_chain_runs(load_settings()):
+            run("hub", "projection", "check")
+    assert saved_states.read_hub_facts(home) == facts
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_node(release: str, tmp_path: Path) -> None:
+    home, facts = load(release, "node", tmp_path)
+    run("node", "upgrade", "--config", home)
+    with open_node_database(NodeConfig.load(home / "node.toml")):
+        assert saved_states.read_node_facts(home) == facts
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_hospital(release: str, tmp_path: Path) -> None:
+    home, facts = load(release, "hospital", tmp_path)
+    run("hospital", "upgrade", "--config", home)
+    assert saved_states.read_hospital_facts(home) == facts
+    run("hospital", "egress", "verify", home / "state")
+
+
+@pytest.mark.parametrize("role", ["hub", "node", "hospital"])
+def test_settings_of_a_newer_release_are_refused_and_kept(role: str, tmp_path: Path) -> None:
+    file = load(RELEASES[-1], role, tmp_path)[0] / f"{role}.toml"
+    before = set_settings(file, schema=settings_in(file)["schema"] + "00", new_setting=1).read_bytes()
+    with patch.dict(os.environ):
+        assert run(role, "upgrade", "--config", file, exit_code=2)["error"]["code"] == "newer_format"
+    assert file.read_bytes() == before
