@@ -68,6 +68,7 @@ nav:
           - how-to/builtin-chain.md
       - Operate:
           - how-to/operations.md
+          - how-to/task-life-cycle.md
           - how-to/operator-api.md
           - how-to/console.md
           - how-to/authentication.md

@@ -1,6 +1,7 @@
 """A network's configuration: its name, sites and runtime environment. The hub never sees it."""
 
 import time
+from collections.abc import Collection
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
@@ -103,14 +104,18 @@ class Network(BaseModel):
     admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None
     """The NVFlare admin kit, with which the node submits jobs to the network's server."""
     min_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
-    """Minimum number of hospitals that must reply in a round. Defaults to all of them."""
+    """Minimum number of hospitals that must reply in a round. A round asks all that are ready for its task.
+    Default: 1; in the simulator, all. A swarm always needs all, and secure aggregation at least three.
+    """
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """Timeout for a hospital's reply, counted from the job request. The job then continues without it.
     The inner rounds of a job share this time. Capped at 90% of the time that is left for the job, which is
     also the default if `min_sites` lets the job do without a hospital. The simulator waits for every site.
     """
     standing_job_timeout_seconds: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 21_600
-    """Idle timeout of a task's NVFlare job. Later work starts a new job."""
+    """Idle timeout of a task's NVFlare job. Later work starts a new job. That of a task which is over, or
+    which one of its hospitals has left, ends within a minute.
+    """
     tracking: Annotated[
         str | None,
         Field(
@@ -173,8 +178,21 @@ class Network(BaseModel):
 
     @property
     def required_sites(self) -> int:
-        """The number of sites that must reply for a job to succeed: `min_sites`, or else all of them."""
-        return len(self.training_sites) if self.min_sites is None else self.min_sites
+        """The number of sites that must reply for a job to succeed: `min_sites`, or its default."""
+        # A simulation that lost a hospital would answer another question than the one that was asked.
+        available = len(self.training_sites)
+        return self.min_sites or (min(1, available) if self.environment == "production" else available)
+
+    def select_sites(self, unready: Collection[str], min_sites: int = 1) -> Self:
+        """Return a copy without the sites that are not ready for a job, and with at least this quorum.
+
+        If too few would remain, all stay, so that the job fails with a hospital's own reason.
+        """
+        required = max(self.required_sites, min_sites)
+        ready = tuple(site for site in self.sites if site.name not in unready)
+        return self.model_copy(
+            update={"sites": ready if len(ready) >= required else self.sites, "min_sites": required}
+        )
 
     def build_roster(self, deadline_unix_s: float) -> Roster:
         """Return whom the server asks, and for how long, in a job that starts now and has this deadline."""

@@ -23,7 +23,7 @@ from pydantic import BaseModel
 import collegium
 from collegium.cli.output import bad_input
 from collegium.machine.api.store import ApiStore
-from collegium.machine.commands import REFUSALS_FOLDER
+from collegium.machine.commands import DECISIONS_FOLDER
 from collegium.machine.errors import ConflictError
 from collegium.system.api_settings import API_FOLDER, DATABASE_FILE, ApiSettings
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer
@@ -84,7 +84,7 @@ def open_backup(
     with ZipFile(out, "w", ZIP_DEFLATED) as archive:
         backup = BackupWriter(archive, home)
         backup.add_bytes(home / f"{machine}.toml", file.read_bytes())
-        backup.add_entries(home, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
+        backup.add_entries(home, DECISIONS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
         if api is not None:
             backup.add_files(*(home / each for each in (api.certificate_file, api.key_file) if each))
         yield backup

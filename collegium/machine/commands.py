@@ -22,7 +22,7 @@ from collegium.system.privileges import Account, become_owner, create_folders, f
 from collegium.system.setup import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
 from contracts.sanitize import describe_validation_error
 
-REFUSALS_FOLDER = "refused-tasks"
+DECISIONS_FOLDER = "decisions"
 """The folder, next to a machine's settings, with an empty file for each task that its operator refused."""
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711

@@ -11,6 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.base import Name, NonNegativeInt, StrictInteger
 from contracts.digests import Digest
+from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 
 MAX_SITES = 100
 MAX_TASKS = 32
@@ -30,9 +31,12 @@ WaitCause = Literal[
     "plugin_not_approved",
     "no_records",
     "model_missing",
+    "statistics_only",
+    "outside_hours",
     "policy_refused",
     "failed",
     "paused",
+    "server_unreachable",
     "too_few_hospitals",
     "too_few_networks",
     "refused",
@@ -54,9 +58,12 @@ _CAUSES: dict[WaitCause, str] = {
     "plugin_not_approved": "has not approved the task's plugin",
     "no_records": "has not registered records for the task",
     "model_missing": "has not fetched the base model",
+    "statistics_only": "has approved only counts and validation",
+    "outside_hours": "permits no work at this time",
     "policy_refused": "has a policy that forbids the work",
     "failed": "failed in its last attempt",
     "paused": "has paused the work",
+    "server_unreachable": "cannot reach its own server",
     "too_few_hospitals": "has too few hospitals that are ready",
     "too_few_networks": "has too few networks that take part",
     "refused": "has refused",
@@ -118,6 +125,73 @@ class NetworkTask(LifecycleModel):
     waits: Annotated[tuple[Wait, ...], Field(max_length=MAX_WAITS)] = ()
 
 
+class Offer(LifecycleModel):
+    """A task as a node presents it to its hospitals.
+
+    `task` is null while the spec is a template, for which they are only asked for counts. `rounds` are those
+    of the terms. `round` is the latest one, or 0 until the node has signed. A task that the network has
+    refused `is_over` too.
+    """
+
+    spec_digest: Digest
+    plugin_digest: Digest | None = None
+    task: NonNegativeInt | None
+    rounds: Annotated[StrictInteger, Field(ge=1, le=MAX_ROUNDS)] = 1
+    round: NonNegativeInt = 0
+    is_over: bool = False
+    waits: Annotated[tuple[Wait, ...], Field(max_length=MAX_WAITS)] = ()
+
+    @property
+    def files(self) -> list[str]:
+        """The digests of the files that a hospital needs for its decision."""
+        return [] if self.is_over else list(filter(None, (self.spec_digest, self.plugin_digest)))
+
+
+Offers = Annotated[tuple[Offer, ...], Field(max_length=MAX_TASKS)]
+Participations = Annotated[dict[Digest, Participation], Field(max_length=MAX_TASKS)]
+"""A hospital's part in each offered task, by the digest of its spec."""
+
+
+class OfferList(LifecycleModel):
+    """The response of a network's server to a hospital's report.
+
+    Attributes:
+        offers: Null until the node has sent any.
+        failures: The hospital's part in the tasks whose latest job it failed, although it reported `ready`.
+        node_silent_since_unix_s: Set if the server no longer hears from its node.
+    """
+
+    offers: Offers | None
+    failures: Participations = {}
+    node_silent_since_unix_s: UnixSeconds | None = None
+
+
+class HospitalReports(LifecycleModel):
+    """The response of a network's server to the node's offers.
+
+    Attributes:
+        sites: The latest reports of the hospitals that have sent one since the server started.
+        connected: The hospitals that are reporting now.
+        missing_files: The offers' files that the node must still send.
+    """
+
+    sites: Annotated[dict[Name, Participations], Field(max_length=MAX_SITES)] = {}
+    connected: Annotated[tuple[Name, ...], Field(max_length=MAX_SITES)] = ()
+    missing_files: Annotated[tuple[Digest, ...], Field(max_length=2 * MAX_TASKS)] = ()
+
+
+class NetworkReports(LifecycleModel):
+    """The state of a network's inner tier. `reports` is null if its server cannot be reached.
+
+    `sites` lists all hospitals, of which a round needs `min_sites` of the `training_sites`.
+    """
+
+    sites: Annotated[tuple[Name, ...], Field(max_length=MAX_SITES)]
+    training_sites: Annotated[tuple[Name, ...], Field(max_length=MAX_SITES)]
+    min_sites: NonNegativeInt
+    reports: HospitalReports | None
+
+
 def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> TaskState:
     """Return a task's state at a hospital.
 
@@ -131,3 +205,14 @@ def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> Tas
     if is_over:
         return "finished"
     return "in_round" if decision == "ready" and is_in_round else decision
+
+
+def format_state(state: TaskState, round_number: int | None, obstacle: WaitCause | None = None) -> str:
+    """Return a state for a terminal, such as "in round 3" or "approved, has paused the work"."""
+    text = f"in round {round_number}" if state == "in_round" else state
+    return text if obstacle is None or obstacle == "decision" else f"{text}, {_CAUSES[obstacle]}"
+
+
+def format_wait(wait: Wait) -> str:
+    """Return a wait for a terminal."""
+    return f"waiting since {format_unix_time(wait.since_unix_s)}: {wait.describe()}"

@@ -137,6 +137,12 @@ class Training(SpecModel):
         """The maximum number of updates or gradients that a site sends to its network's server per round."""
         return self.steps if self.gradient_averaging else self.inner_rounds
 
+    def count_required_sites(self, sites: int) -> int:
+        """Return how many of a network's `sites` the workflow itself needs in a round."""
+        if self.workflow == "swarm":
+            return sites
+        return min(sites, MIN_MASKING_SITES if self.secure_aggregation else 1)
+
     def count_steps(self, examples: int) -> int:
         """Return the optimiser steps that a site with this many examples takes in a whole round."""
         if self.epochs is None:

@@ -32,7 +32,15 @@ from contracts.api.base import ListPage
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import Digest
-from deploy.node.operations import HospitalSummary, Node, NodeOverview, TaskReview, TaskSummary, serve_invites
+from deploy.node.operations import (
+    HospitalSummary,
+    Node,
+    NodeOverview,
+    TaskProgress,
+    TaskReview,
+    TaskSummary,
+    serve_invites,
+)
 from deploy.node.setup import get_members_folder
 from tier_global.cli.doctor import run_service_checks
 from tier_global.cli.hub_link import request_token
@@ -65,11 +73,15 @@ TaskDep = Annotated[TaskSummary, Depends(_read_task)]
 
 
 class ApprovalRequest(BaseModel):
-    """The digest of the terms that the operator has read."""
+    """The digest of the terms that the operator has read.
+
+    With `now`, the node signs at once if enough hospitals are ready, and the job fails otherwise.
+    """
 
     model_config = ConfigDict(extra="forbid")
 
     terms_digest: Digest
+    now: StrictBool = False
 
 
 class HospitalRequest(BaseModel):
@@ -105,7 +117,7 @@ def get_activity(node: NodeDep) -> NodeStatus:
 
 @operate.post("/v1/doctor", status_code=HTTPStatus.ACCEPTED)
 def run_doctor(node: NodeDep, context: ContextDep, task: TaskQuery = None) -> Job:
-    """Check keys, chain, hub, server and hospitals. With `task`, also offer that task to the hospitals."""
+    """Check keys, chain, hub, server and hospitals. With `task`, also whether they can run that task."""
     return context.start_job(partial(_run_doctor, node, task))
 
 
@@ -144,14 +156,14 @@ def remove_hospital(name: NamePath, node: NodeDep) -> None:
 
 @read.get("/v1/tasks")
 def list_tasks(node: NodeDep, paging: PagingDep) -> ListPage[TaskSummary]:
-    """List the tasks on chain, with the network's points."""
+    """List the tasks on chain, with their state at each hospital, their waits and the network's points."""
     indexes = paging.select_indexes(node.count_tasks())
     return paging.respond(indexes.map(lambda index: node.read_task(index + 1)))
 
 
 @read.get("/v1/tasks/{task}")
 def get_task(summary: TaskDep) -> TaskSummary:
-    """Get a task's state on chain, with the network's points."""
+    """Get a task's state on chain and at each hospital, its waits, and the network's points."""
     return summary
 
 
@@ -163,10 +175,10 @@ def review_task(task: Id, node: NodeDep) -> TaskReview:
 
 @policy.put("/v1/tasks/{task}/approval", status_code=HTTPStatus.ACCEPTED)
 def approve_task(summary: TaskDep, body: ApprovalRequest, node: NodeDep, context: ContextDep) -> Job:
-    """Offer a task to the hospitals, and sign its approval if enough of them can run it."""
+    """Approve a task. The node signs when its hospitals are ready; the task's `waits` show the rest."""
     if body.terms_digest != summary.terms_digest:
         raise ConflictError(f"task {summary.task} has the terms {summary.terms_digest}", "wrong_terms")
-    return context.start_job(partial(node.approve_task, summary.task))
+    return context.start_job(partial(node.approve_task, summary.task, now=body.now))
 
 
 @operate.delete("/v1/tasks/{task}/approval", status_code=HTTPStatus.ACCEPTED)
@@ -180,7 +192,7 @@ def revoke_task(summary: TaskDep, node: NodeDep, context: ContextDep) -> Job:
 
 @operate.put("/v1/tasks/{task}/refusal", status_code=HTTPStatus.NO_CONTENT)
 def refuse_task(task: Id, node: NodeDep) -> None:
-    """Mark a pending task as refused. Nothing is signed or sent."""
+    """Refuse a task that the node has not signed. Its hospitals and the hub learn that."""
     node.refuse_task(task)
 
 
@@ -209,11 +221,17 @@ def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
     return FileResponse(path, media_type="application/octet-stream", filename=file)
 
 
+@read.get("/v1/task-templates")
+def list_templates(node: NodeDep, paging: PagingDep) -> ListPage[TaskProgress]:
+    """List the templates for which the node asks its hospitals for counts."""
+    return paging.by_position([each for each in node.list_tasks() if each.task is None])
+
+
 @policy.post("/v1/task-templates/{digest}/statistics", status_code=HTTPStatus.ACCEPTED)
 def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share: bool = True) -> Job:
     """Count the hospitals' records for a task template, and with `share` send the totals to the hub.
 
-    The first call offers the template to the hospitals, which must approve it and register their data.
+    The node does this once by itself, when all hospitals are ready or have refused.
     """
     return context.start_job(partial(node.report_statistics, digest, share=share))
 
@@ -225,12 +243,6 @@ def validate(task: Id, node: NodeDep, context: ContextDep, repeat: bool = False)
     Without `repeat`, an existing report about that model is sent again, and no hospital is asked.
     """
     return context.start_job(partial(node.validate, task, repeat=repeat))
-
-
-@read.get("/v1/plugins/{digest}", **FILE_RESPONSE)
-def download_plugin(digest: Digest, node: NodeDep) -> Response:
-    """Download a task's plugin from the hub, to pass it on to the hospitals."""
-    return Response(node.download_plugin(digest), media_type="application/octet-stream")
 
 
 @operate.post("/v1/withdrawals")

@@ -177,7 +177,7 @@ def statistics(
 ) -> CommandResult:
     """Count the hospitals' records by label and feature, to see whether a task is feasible.
 
-    The first call offers the template to the hospitals, which must approve it and register their data.
+    The running node does this once by itself, when all hospitals are ready or have refused.
     """
     from contracts.sanitize import sanitize_line
 
@@ -215,21 +215,31 @@ def validate(
     return CommandResult(validation.model_dump(mode="json"), "\n".join(lines))
 
 
-@app.result_command("fetch-plugin")
-def fetch_plugin(
-    digest: Annotated[str, typer.Argument(help="Digest of the plugin, from the task's spec.")],
-    out: Annotated[Path, typer.Option(help="File for the wheel.")],
-    config: ConfigOption = None,
-) -> CommandResult:
-    """Download a task's plugin from the hub, to pass it on to the hospitals. Nothing is installed."""
-    from collegium.machine.commands import run_as_owner
-    from collegium.system.files import atomic_write
-    from collegium.system.settings_file import find_settings
+@app.result_command("tasks")
+def tasks(config: ConfigOption = None) -> CommandResult:
+    """Show each task's state at the network and its hospitals, and for whom it waits."""
+    from contracts.api.lifecycle import format_state, format_wait
 
-    file = find_settings("node", config)
-    atomic_write(out, run_as_owner(file.parent, bytes, lambda: _open_node(file).download_plugin(digest)))
-    text = f"send {out} to each hospital, which runs: collegium hospital plugin approve {out.name}"
-    return CommandResult({"digest": digest, "file": str(out)}, text)
+    found, lines = _open_node(config).list_tasks(), []
+    for each in found:
+        title = f"template {each.spec_digest}" if each.task is None else f"task {each.task}"
+        lines.append(f"{title} ({each.name or 'no name yet'}): {format_state(each.state, each.round)}")
+        lines += (
+            f"  {site.name}: {format_state(site.state, each.round, site.obstacle)}" for site in each.hospitals
+        )
+        lines += (f"  {format_wait(wait)}" for wait in each.waits)
+    text = "\n".join(lines) or "The running node has found no task yet."
+    return CommandResult({"tasks": [each.model_dump() for each in found]}, text)
+
+
+@app.result_command("refuse")
+def refuse(
+    task: Annotated[int, typer.Option(min=1, help="The on-chain task ID.")], config: ConfigOption = None
+) -> CommandResult:
+    """Refuse a task that the node has not signed. Its hospitals and the hub learn that."""
+    (node := _open_node(config)).refuse_task(task)
+    audit_command(node.config.file, f"refuse task {task}")
+    return CommandResult({"task": task}, f"task {task} is refused; you can still approve it later")
 
 
 @hospital_app.result_command("list")
@@ -320,7 +330,7 @@ def add_hospital(
     ] = None,
     config: ConfigOption = None,
 ) -> CommandResult:
-    """Add a hospital, or change its approved policy. Unless min_sites is set, rounds need it from now on."""
+    """Add a hospital, or change its approved policy. It takes part in the tasks that it approves."""
     node = _open_node(config)
     given = {"policy_digest": policy_digest, "validates_only": validates_only}
     node.put_hospital(name, {key: value or None for key, value in given.items() if value is not None})

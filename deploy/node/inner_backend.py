@@ -1,11 +1,13 @@
 """A node's built-in inner tier: implements ``tier_global``'s ``InnerBackend`` with ``tier_local``."""
 
 import math
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.system.checks import Check
+from contracts.api.lifecycle import NetworkReports, Offer
+from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import NetworkStatus
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
@@ -17,7 +19,7 @@ from tier_local.errors import DeadlineExceededError, InnerRoundError, PolicyRefu
 from tier_local.network import Network
 from tier_local.runners import commands
 from tier_local.runners.network_checks import network_checks
-from tier_local.runners.network_status import get_network_status
+from tier_local.runners.network_status import get_network_status, offer_tasks
 from tier_local.site.policy.network_policy import build_network_policy
 
 
@@ -61,6 +63,16 @@ class LocalTierBackend:
         """Have `sites` store the job's parent as the task's final model, and return those to try again."""
         with _translate_errors():
             return commands.deliver(Network.read(self._settings_file), job, files, out, sites, self._runner)
+
+    def offer(self, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+        """Give the network's server the offers and one of their files, and return the hospitals' reports."""
+        with _translate_errors():
+            return offer_tasks(Network.read(self._settings_file), offers, file)
+
+    def count(self, spec: TaskSpec) -> DatasetStatistics:
+        """Return the sum of the hospitals' counts of their records for a task."""
+        with _translate_errors():
+            return commands.collect_statistics(spec, Network.read(self._settings_file))
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of the policy that the network approves for each hospital."""

@@ -4,7 +4,6 @@ Signing, checks and downloads are those of the node's other commands, in ``tier_
 """
 
 import os
-import tempfile
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -17,14 +16,14 @@ from pydantic import BaseModel, Field
 
 import collegium
 from collegium.cli.output import CommandError, bad_input, print_status
-from collegium.client.artifacts import download
 from collegium.machine.api.store import ApiStore
-from collegium.machine.commands import REFUSALS_FOLDER, validate_input
+from collegium.machine.commands import validate_input
 from collegium.machine.errors import ConflictError, NotFoundError, translate_errors
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.files import locked_folder, sync_folder
 from collegium.system.settings_file import update_setting
 from collegium.system.setup import lock_setup_folder
+from contracts.api.lifecycle import TaskState, Wait, WaitCause
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.digests import is_digest
@@ -32,7 +31,6 @@ from contracts.protocol.messages import Approval, Revocation
 from contracts.protocol.views import EndReason
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
-from contracts.task.plugin import MAX_PLUGIN_BYTES
 from contracts.validation.results import Validation
 from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address, require_ca_folder
 from tier_global.cli.doctor import run_node_checks
@@ -49,12 +47,14 @@ from tier_global.cli.withdrawal import report_withdrawal
 from tier_global.errors import InnerJobError
 from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
 from tier_global.node.factory import (
     build_inner_process,
     connect_chain,
     load_inner_backend,
     load_signing_key,
 )
+from tier_global.node.lifecycle import TaskList, TrackedTask, describe_task
 from tier_global.supernode.supervisor import is_running, needs_restart
 from tier_local.network import Network
 from tier_local.provisioning import invites, provision
@@ -68,6 +68,7 @@ from tier_local.runners.network_status import find_earliest_expiry
 
 _NEXT_KEY_FILE = "next.key"
 _INVITE_POLL_S = 2.0
+_MAX_LIST_AGE_S = 60
 
 NodeProblem = Literal["too_few_hospitals", "server_unreachable", "not_running"]
 
@@ -97,14 +98,59 @@ class NodeOverview(BaseModel):
     certificate_expires_unix_s: int | None
 
 
-class TaskSummary(BaseModel):
+class HospitalTask(BaseModel):
+    """A task's state at a hospital since `since_unix_s`. `obstacle` is why it cannot work on it now."""
+
+    name: str
+    state: TaskState
+    obstacle: WaitCause | None
+    since_unix_s: int
+
+
+class TaskProgress(BaseModel):
+    """A task's state at the network and its hospitals, and for whom it waits.
+
+    `task` is null for a template, for which the hospitals are only asked for counts. The network's `state` is
+    `approved` once its operator has approved, and `ready` once the node has signed.
+    """
+
+    task: int | None
+    name: str | None
+    spec_digest: str
+    state: TaskState
+    round: int | None
+    hospitals: list[HospitalTask]
+    waits: list[Wait]
+
+    @classmethod
+    def from_tracked(cls, task: TrackedTask, outage: Wait | None) -> Self:
+        """Describe a task of the running node's list. `outage` is the wait for a node that is not running."""
+        state, offer = task.derive_state(task.decision), task.offer
+        return cls(
+            task=offer.task,
+            name=task.name,
+            spec_digest=offer.spec_digest,
+            state=state,
+            round=offer.round if state == "in_round" else None,
+            hospitals=[
+                HospitalTask(
+                    name=name,
+                    state=task.derive_state(own.decision),
+                    obstacle=own.obstacle,
+                    since_unix_s=own.since_unix_s,
+                )
+                for name, own in task.hospitals.items()
+            ],
+            waits=[] if offer.is_over else [outage] if outage else list(offer.waits),
+        )
+
+
+class TaskSummary(TaskProgress):
     """A task on chain. `millipoints` are the thousandths of a point that the node's group has earned."""
 
     task: int
-    status: Literal["pending", "approved", "refused", "over"]
     end_reason: EndReason | None
     is_paused: bool
-    spec_digest: str
     terms_digest: str
     rounds: int
     rounds_played: int
@@ -115,7 +161,6 @@ class TaskSummary(BaseModel):
 class TaskReview(TaskSummary):
     """A task with its terms in plain language."""
 
-    name: str
     description: list[str]
 
 
@@ -256,24 +301,31 @@ class Node:
         """Return the number of tasks on chain. Their ids start at 1."""
         return connect_chain(self.config).read(int, "Tasks", "taskCount")
 
+    def list_tasks(self) -> list[TaskProgress]:
+        """Return the tasks and templates that the node tracks, open ones first. Connects to nothing."""
+        found = TaskList.read(self.config.state_folder)
+        return [TaskProgress.from_tracked(each, self._find_outage(found)) for each in found.tasks]
+
     def read_task(self, task: int) -> TaskSummary:
-        """Read a task's state and the network's points from the chain."""
+        """Read a task's state and the network's points from the chain, and add its hospitals' reports."""
         chain, address = connect_chain(self.config), self.config.address
-        state = chain.task(task)
-        status: Literal["pending", "approved", "refused", "over"] = "pending"
-        if state.is_over:
-            status = "over"
-        elif address in state.approved:
-            status = "approved"
-        elif self._get_refusal_file(task).exists():
-            status = "refused"
+        state, found = chain.task(task), TaskList.read(self.config.state_folder)
+        # The chain and the decision may be ahead of the running node's list.
+        current = describe_task(task, state, address, Decisions(self.config.file).read(task))
+        if known := next((each for each in found.tasks if each.key == task), None):
+            is_decided = current.decision != "offered"
+            waits = tuple(
+                each
+                for each in known.offer.waits
+                if not (is_decided and (each.name, each.cause) == (self.config.network_name, "decision"))
+            )
+            current.name, current.hospitals = known.name, known.hospitals
+            current.offer = current.offer.model_copy(update={"waits": waits})
         last_round = chain.round(task, state.rounds_closed) if state.is_over and state.rounds_closed else None
         return TaskSummary(
-            task=task,
-            status=status,
+            **dict(TaskProgress.from_tracked(current, self._find_outage(found, state.created_unix_s))),
             end_reason=state.explain_end(last_round),
             is_paused=state.is_paused and not state.is_over,
-            spec_digest=state.terms.spec_digest,
             terms_digest=state.terms.digest,
             rounds=state.terms.rounds,
             rounds_played=state.rounds_played,
@@ -285,20 +337,27 @@ class Node:
         """Describe a task that the node can approve."""
         summary = self.read_task(task)
         review = self._open_member().review_task(task, None)
-        return TaskReview(**dict(summary), name=review.name, description=review.describe().splitlines())
+        return TaskReview(**dict(summary) | {"name": review.name}, description=review.describe().splitlines())
 
-    def approve_task(self, task: int, progress: Callable[[str], None]) -> Approval:
-        """Offer a task to the hospitals. If enough can run it, sign an approval for the hub to relay."""
-        member = self._open_member()
+    def approve_task(
+        self, task: int, progress: Callable[[str], None], *, now: bool = False
+    ) -> Approval | None:
+        """Have the running node sign a task's approval when its hospitals are ready.
+
+        With `now`, or if the node has signed before, check the hospitals, and sign and return the approval.
+        """
+        member, decisions = self._open_member(), Decisions(self.config.file)
         review = member.review_task(task, None)
+        if not now and member.address not in member.chain.task(task).approved:
+            decisions.write(task, "approved", review.terms.digest)
+            return None
         progress("checking whether the hospitals can run the task")
         if not all_pass(checks := run_node_checks(self.config, review.spec, rounds=review.terms.rounds)):
             failures = format_checks(check for check in checks if check.state == "failed")
             raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
         policy = build_inner_process(self.config).network_policy()
-        approval = member.approve(review, policy)
-        self._get_refusal_file(task).unlink(missing_ok=True)
-        return approval
+        decisions.delete(task)
+        return member.approve(review, policy)
 
     def revoke_task(self, task: int, progress: Callable[[str], None]) -> Revocation:
         """Revoke the node's approval of a task, and wait until that is on chain."""
@@ -306,11 +365,10 @@ class Node:
         return self._open_member().revoke(task)
 
     def refuse_task(self, task: int) -> None:
-        """Mark a task as refused, so that it is no longer pending. Nothing is signed or sent."""
-        if self.read_task(task).status == "approved":
+        """Refuse a task that the node has not signed. Its hospitals and the hub learn that."""
+        if self.config.address in connect_chain(self.config).task(task).approved:
             raise ConflictError(f"the node has approved task {task}: revoke the approval first", "approved")
-        self._get_refusal_file(task).parent.mkdir(mode=0o700, exist_ok=True)
-        self._get_refusal_file(task).touch()
+        Decisions(self.config.file).write(task, "refused")
 
     def fetch_model(self, task: int, folder: Path, progress: Callable[[str], None]) -> dict[str, object]:
         """Download a task's spec and latest final adapter, verified against the digests on chain."""
@@ -343,6 +401,7 @@ class Node:
             # The first token may have expired meanwhile.
             with open_operator_client(self.config) as hub:
                 hub.report_statistics(self.config.address, template, statistics)
+            Decisions(self.config.file).write(template, "done")
         return statistics
 
     def validate(self, task: int, progress: Callable[[str], None], *, repeat: bool = False) -> Validation:
@@ -356,14 +415,6 @@ class Node:
         except InnerJobError as error:
             raise ConflictError(error.detail, "not_validated") from error
         return Validation.combine({Network.read(self.config.file).name: report})
-
-    def download_plugin(self, digest: str) -> bytes:
-        """Return the verified wheel of a task's plugin from the hub, for the hospitals to review."""
-        if not is_digest(digest):
-            raise bad_input(f"{digest!r} is not a digest: 0x and 64 hex digits are needed")
-        with open_operator_client(self.config) as hub, tempfile.TemporaryDirectory() as folder:
-            download(hub, digest, file := Path(folder, "plugin.whl"), MAX_PLUGIN_BYTES)
-            return file.read_bytes()
 
     def rotate_key(self, progress: Callable[[str], None]) -> dict[str, str]:
         """Create a signing key, register it on chain, and set `key_file`. Resumes an interrupted rotation."""
@@ -392,8 +443,13 @@ class Node:
     def _open_member(self) -> Member:
         return Member(self.config, connect_hub(self.config))
 
-    def _get_refusal_file(self, task: int) -> Path:
-        return self.config.file.with_name(REFUSALS_FOLDER) / str(task)
+    def _find_outage(self, found: TaskList, default_unix_s: int = 0) -> Wait | None:
+        """Return the wait for this node if it has stopped updating its list of tasks."""
+        if time.time() - (since_unix_s := found.updated_unix_s or default_unix_s) <= _MAX_LIST_AGE_S:
+            return None
+        return Wait(
+            party="network", name=self.config.network_name, cause="not_connected", since_unix_s=since_unix_s
+        )
 
     def _read_sites(self) -> dict[str, dict[str, Any]]:
         """Read the sites again, as the file spells them. The caller holds the lock."""

@@ -267,7 +267,14 @@ def test_invite_to_round_works_after_moving_the_folders(
         *("--out", tmp_path / "task", "--token-file", tmp_path / "token"),
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )
-    approve = ("node", "approve", "--task", consortium.execute_action(action["action"]).task, "--yes")
+    approve = (
+        "node",
+        "approve",
+        "--task",
+        consortium.execute_action(action["action"]).task,
+        "--yes",
+        "--now",
+    )
     assert re.search("FAILED nord:.*rule tasks", at_node.collegium(*approve, exit_code=3))
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]

@@ -146,7 +146,11 @@ def waive_at_hospital(deployed: Consortium, network: str) -> None:
 
 def approve_at_hospital(deployed: Consortium, network: str) -> None:
     hospital = deployed.machines[f"{network}-site"]
-    deployed.machines["author"].copy("/root/task/task.json", hospital, "/root/task.json")
+
+    def is_offered() -> bool:
+        return any(each["state"] == "offered" for each in run_json(hospital, "hospital tasks")["tasks"])
+
+    until(is_offered, WAIT_S, "the offer")
     hospital.follow(NETWORK_PAGE["hospital approves"], typed="yes\n")
 
 
@@ -276,7 +280,7 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
             machines[name] = stack.enter_context(
                 boot(tmp_path / name, old.host, old.file("/etc/hosts").read_text())
             )
-            others = ("notes.csv", "task.json") if role == "hospital" else ()
+            others = ("notes.csv",) if role == "hospital" else ()
             for file in (f"{role}-backup.zip.age", "backup.key", *others):
                 old.copy(f"/root/{file}", machines[name])
             machines[name].copy_packages(old)

@@ -151,10 +151,9 @@ def renew_key(operators: Operators) -> None:
 
 
 def take_part(operators: Operators, hub: LocalHub) -> None:
-    offer = operators.step("node approves", TERMS=operators.step("terms")["terms_digest"])
-    assert offer["error"]["code"] == "not_ready"
+    wait_until(lambda: operators.step("pending")["items"])
     (pending,) = operators.step("pending")["items"]
-    assert operators.step("review", DIGEST=pending["digest"])["status"] == "pending"
+    assert operators.step("review", DIGEST=pending["digest"])["state"] == "offered"
     assert operators.step("waive", DISCLOSURE=operators.step("disclosure")["disclosure_digest"])["is_waived"]
     operators.job("hospital approves")
     write_notes(operators.folder)
@@ -168,6 +167,7 @@ def take_part(operators: Operators, hub: LocalHub) -> None:
     renew_key(operators)
     signer = operators.job("rotate")["signer"]
     wait_until(lambda: operators.run("node_api activity || true").get("signer") == signer)
+    operators.variables["TERMS"] = operators.step("terms")["terms_digest"]
     operators.job("node approves")
     wait_until(lambda: operators.step("progress")["rounds_played"])
     wait_until(lambda: next(hub.client.rounds(1)).phase.closed)

@@ -19,6 +19,7 @@ from tier_global.node.config import NodeConfig
 from tier_global.rounds import exchange
 from tier_local import messages
 from tier_local.network import Network
+from tier_local.provisioning import offer_channel
 from tier_local.provisioning.connection import ClientGreeting, ServerGreeting
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.site.policy.schema import Policy
@@ -44,7 +45,13 @@ MODELS: dict[versions.Format, list[type[BaseModel]]] = {
         *_list_models(exchange),
         *(status.NetworkStatus, status.EgressSummary, DatasetStatistics, NetworkValidation, WithdrawalNotice),
     ],
-    versions.SITE_MESSAGES: [*_list_models(messages), status.SiteHeartbeat, ClientGreeting, ServerGreeting],
+    versions.SITE_MESSAGES: [
+        *_list_models(messages),
+        status.SiteHeartbeat,
+        ClientGreeting,
+        ServerGreeting,
+        *_list_models(offer_channel),
+    ],
 }
 
 

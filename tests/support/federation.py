@@ -53,7 +53,7 @@ class Federation:
         return self.kits["admin"]
 
     def network_file(self, name: str, **more: Any) -> Path:
-        """A network file whose rounds run in this federation."""
+        """A network file whose rounds run in this federation, and by default need every site."""
         file = self.world.folder / name
         file.write_text(
             json.dumps(
@@ -62,6 +62,7 @@ class Federation:
                     "sites": [{"name": site} for site in self.sites],
                     "environment": "production",
                     "admin_kit": str(self.admin.folder),
+                    "min_sites": len(self.sites),
                     **more,
                 }
             )

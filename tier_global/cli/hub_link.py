@@ -1,15 +1,20 @@
 """Hub clients and API tokens for a node's commands."""
 
 import json
+import math
 import time
+from collections.abc import Callable
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import httpx
 
 from collegium.client.api import Client
+from collegium.client.errors import HubError
 from collegium.client.session import Session, parse_response
+from collegium.system.clock import Clock
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S, describe_clock_skew
 from collegium.system.files import atomic_write, atomic_writer
 from collegium.system.privileges import create_folders, require_root_only
@@ -26,7 +31,7 @@ from contracts.task.peft_config import (
     build_peft_config,
     encode_virtual_tokens,
 )
-from tier_global.errors import NodeRefusalError
+from tier_global.errors import NodeRefusalError, TierGlobalError
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import (
@@ -40,8 +45,48 @@ from tier_global.node.lineage import Lineage
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.hub_client import HttpHub
 
+SIGN_IN_INTERVAL_S = 3_300.0
+"""Just under a token's lifetime of one hour, because each sign-in adds a row to the hub's audit log."""
 _CHUNK_BYTES = 1 << 20
 _SIGN_IN_TIMEOUT_S = 20.0
+_SIGN_IN_BACKOFF_S = 30.0
+
+
+class HubLogin:
+    """A long-running process's client of the hub, which signs in again when it must.
+
+    Args:
+        sign_in: Returns a newly authenticated client.
+        clock: The time source.
+    """
+
+    def __init__(self, sign_in: Callable[[], Client], clock: Clock) -> None:
+        self._sign_in, self._clock = sign_in, clock
+        self._result: Client | HubError | TierGlobalError | None = None
+        self._renew_at_s = -math.inf
+
+    def connect(self) -> Client:
+        """Return the client. After a failed sign-in, raise its error for a while instead of retrying."""
+        if (now_s := self._clock.monotonic_s()) >= self._renew_at_s:
+            if isinstance(self._result, Client):
+                self._result.close()
+            try:
+                self._result, self._renew_at_s = self._sign_in(), now_s + SIGN_IN_INTERVAL_S
+            except (HubError, TierGlobalError) as error:
+                self._result, self._renew_at_s = error, now_s + _SIGN_IN_BACKOFF_S
+        if isinstance(self._result, Exception):
+            raise self._result.with_traceback(None)
+        assert self._result is not None
+        return self._result
+
+    def handle_error(self, error: Exception) -> None:
+        """Sign in again at the next use if this error says that the hub no longer accepts the token."""
+        if (
+            isinstance(error, HubError)
+            and error.status == HTTPStatus.UNAUTHORIZED
+            and error is not self._result
+        ):
+            self._renew_at_s = -math.inf
 
 
 def connect_hub(config: NodeConfig, token: str | None = None) -> HttpHub:

@@ -94,20 +94,30 @@ def approve(
             resolve_path=True, readable=False, help="The task spec. Default: fetch it from the hub."
         ),
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    now: Annotated[
+        bool, typer.Option("--now", help="Sign at once if enough hospitals are ready, and fail otherwise.")
+    ] = False,
     doctor: Annotated[
-        bool, typer.Option(help="First check that the node and its hospitals can run the task.")
+        bool, typer.Option(help="With --no-doctor, sign at once, whether or not the hospitals are ready.")
     ] = True,
 ) -> CommandResult:
-    """Check that the network can run a task, show its on-chain terms, and sign an approval."""
+    """Show a task's on-chain terms, and approve them. The running node signs when its hospitals are ready.
+
+    --payer-key-file and --spec imply --now, as does a task that the node has signed before.
+    """
     from collegium.system.checks import all_pass, format_checks
+    from tier_global.node.decisions import Decisions
     from tier_global.node.factory import build_inner_process
     from tier_global.rounds.hub_client import HttpHub
 
     member = open_member()
-    with_hub = isinstance(member.relayer, HttpHub)
+    with_hub, decisions = isinstance(member.relayer, HttpHub), Decisions(member.config.file)
     review = member.review_task(task, spec)
-    if doctor:
+    # Approving a task again binds the approval to the hospitals' current policies.
+    is_signed = member.address in member.chain.task(task).approved
+    now = now or not doctor or not with_hub or spec is not None or is_signed
+    if now and doctor:
         from tier_global.cli.doctor import run_node_checks
 
         typer.echo("checking whether the hospitals can run the task …", err=True)
@@ -121,11 +131,19 @@ def approve(
         typer.echo("Approve these terms? [y/N] ", err=True, nl=False)
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             raise ConflictError("nothing was signed; answer y, or pass --yes", "refused")
+    described = {"name": review.name, "terms": review.terms.model_dump(mode="json"), "is_signed": now}
+    if not now:
+        decisions.write(task, "approved", review.terms.digest)
+        return CommandResult(
+            described | {"task": task},
+            f"task {task} ({review.name}) is approved; the running node signs when its hospitals are ready, "
+            "and `collegium node tasks` shows for whom it waits",
+        )
+    decisions.delete(task)
     approval = member.approve(review, policy)
     return CommandResult(
         {
-            "name": review.name,
-            "terms": review.terms.model_dump(mode="json"),
+            **described,
             "policy": policy.model_dump(mode="json", by_alias=True),
             **approval.model_dump(mode="json"),
         },

@@ -36,6 +36,7 @@ from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupErr
 from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
 from tier_global.node.factory import build_hub_transport, connect_chain, load_signing_key, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
@@ -193,6 +194,10 @@ class Member:
         fields = {"task": review.task, "terms_digest": review.terms.digest, "policy_digest": policy.digest}
         return self._submit(Approval, self.address, self._load_registered_key(), fields)
 
+    def wait_for_approval(self, task: int) -> None:
+        """Wait until the node's approval is on chain. Raises `ChainUnavailableError` if it is late."""
+        self._wait_for_chain("approval", lambda: self.address in self.chain.task(task).approved)
+
     def revoke(self, task: int) -> Revocation:
         """Sign and submit a revocation of the node's approval of a task, and return it once it is on chain.
 
@@ -200,8 +205,14 @@ class Member:
             NodeRefusalError: The node has not approved the task, or its key is not the signing key on chain.
             ChainUnavailableError: The revocation did not appear on chain in time.
         """
-        if self.address not in self.chain.task(task).approved:
-            raise NodeRefusalError("not_approved", f"{self.address} does not approve task {task}")
+        if self.address not in (state := self.chain.task(task)).approved:
+            raise NodeRefusalError(
+                "not_approved",
+                f"{self.address} has signed no approval of task {task}; `collegium node refuse` keeps it so",
+            )
+        if (decisions := Decisions(self.config.file)).is_approved(task, state.terms.digest):
+            # The running node has not seen its approval on chain yet, and would sign another.
+            decisions.delete(task)
         revocation = self._submit(Revocation, self.address, self._load_registered_key(), {"task": task})
         self._wait_for_chain("revocation", lambda: self.address not in self.chain.task(task).approved)
         return revocation

@@ -5,6 +5,7 @@ reporter would have that key in its memory. Calls are therefore forked from a he
 before the key is read and sleeps between them.
 """
 
+import base64
 import gc
 import json
 import multiprocessing
@@ -12,8 +13,9 @@ import os
 import signal
 import socket
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -22,8 +24,9 @@ from pydantic import TypeAdapter
 
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import enter_sandbox
+from contracts.api.lifecycle import NetworkReports, Offer, Offers
 from contracts.api.status import NetworkStatus
-from tier_global.errors import InnerJobTimeoutError
+from tier_global.errors import InnerJobError, InnerJobTimeoutError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import load_inner_backend
 from tier_global.node.forked_call import call_in_fork, receive_result, send_result
@@ -31,15 +34,45 @@ from tier_global.node.inner import InnerBackend
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 _QUERY_TIMEOUT_S = 120.0
+_OFFERS: TypeAdapter[tuple[Offer, ...]] = TypeAdapter(Offers)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-def open_status_query(config: NodeConfig) -> AbstractContextManager[Callable[[], NetworkStatus]]:
-    """Like `open_sandboxed`, for the question which of the network's sites are connected."""
-    return open_sandboxed(
-        config, lambda backend: backend.status(), TypeAdapter(NetworkStatus), _QUERY_TIMEOUT_S
-    )
+@contextmanager
+def open_network_query(config: NodeConfig) -> Iterator["NetworkQuery"]:
+    """Like `open_sandboxed`, for the short calls that need no job at the hospitals."""
+
+    def query(backend: InnerBackend, offers: str | None, file: str) -> NetworkStatus | NetworkReports:
+        if offers is None:
+            return backend.status()
+        return backend.offer(_OFFERS.validate_json(offers), base64.b64decode(file))
+
+    with open_sandboxed(config, query, TypeAdapter(NetworkStatus | NetworkReports), _QUERY_TIMEOUT_S) as call:
+        yield NetworkQuery(call)
+
+
+@dataclass(frozen=True)
+class NetworkQuery:
+    """Sandboxed stand-ins for two methods of `InnerBackend`. They share a helper, so use one thread."""
+
+    _call: Callable[[str | None, str], NetworkStatus | NetworkReports]
+
+    def status(self) -> NetworkStatus:
+        """Call `InnerBackend.status`."""
+        return require_type(self._call(None, ""), NetworkStatus)
+
+    def offer(self, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+        """Call `InnerBackend.offer`."""
+        encoded = _OFFERS.dump_json(tuple(offers)).decode(), base64.b64encode(file).decode()
+        return require_type(self._call(*encoded), NetworkReports)
+
+
+def require_type(result: object, kind: type[_T]) -> _T:
+    """Return the result of a helper that serves several calls. Raises `InnerJobError` if it is another's."""
+    if not isinstance(result, kind):
+        raise InnerJobError("the inner job's result is invalid")
+    return result
 
 
 @contextmanager

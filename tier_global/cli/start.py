@@ -81,7 +81,7 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
         commands["the signer"] = _node_command("signer", config.file)
     # The reporter signs in to the hub, so it runs with whichever part holds the key.
     key_holder = NodePart.SUPERNODE if config.signer_socket is None else NodePart.SIGNER
-    if (config.reports_status or config.validates_models or config.delivers_models) and key_holder in parts:
+    if key_holder in parts:
         commands["the status reporter"] = _node_command("report-status", config.file)
     if NodePart.API in parts and config.api is not None:
         commands["the API"] = build_api_command("deploy.node.api", config.file)

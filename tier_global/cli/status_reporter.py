@@ -1,4 +1,4 @@
-"""The process that reports a network's site status and validations to the hub. No round depends on it."""
+"""The node's process for all but rounds: it offers and signs tasks, ends them, and reports to the hub."""
 
 import logging
 import math
@@ -6,7 +6,6 @@ import queue
 import threading
 from collections.abc import Callable, Mapping
 from functools import cache, partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
 
@@ -14,20 +13,21 @@ from pydantic import TypeAdapter
 
 import collegium
 from collegium.client.api import Client
-from collegium.client.errors import HubError
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.clock import Clock
 from collegium.system.retry import backoff_delay_s
+from contracts.api.lifecycle import NetworkTask
 from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
-from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
-from contracts.sanitize import sanitize_excerpt
 from contracts.versions import NODE_MESSAGES
-from tier_global.cli.hub_link import open_operator_client, request_token
-from tier_global.cli.sandboxed_calls import open_sandboxed, open_status_query
+from tier_global.cli.hub_link import HubLogin, open_operator_client, request_token
+from tier_global.cli.retries import EXPECTED_ERRORS, describe_error
+from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
+from tier_global.cli.task_starter import open_task_starter
+from tier_global.cli.task_tracker import TaskTracker
 from tier_global.cli.validation import MAX_JOB_S, TaskEndScheduler, deliver_model, report_validation
-from tier_global.errors import InnerJobError, TierGlobalError
 from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
 from tier_global.node.factory import connect_chain
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
 from tier_global.node.inner import InnerBackend
@@ -38,10 +38,11 @@ POLL_INTERVAL_S = 30.0
 SUMMARY_INTERVAL_S = 60.0
 """Delay added before the next batch of egress summaries, for each summary sent."""
 MAX_REFRESH_INTERVAL_S = 300.0
-"""Interval between reports while nothing changes; also the maximum backoff."""
-SIGN_IN_INTERVAL_S = 3_300.0
-"""Just under a token's lifetime of one hour, because each sign-in adds a row to the hub's audit log."""
+"""Interval between reports while nothing changes."""
+_MAX_BACKOFF_S = 60.0
 _TASK_POLL_INTERVAL_S = 15.0
+_TRACK_INTERVAL_S = 10.0
+_WAKE_INTERVAL_S = 1.0
 
 log = logging.getLogger("collegium.node")
 
@@ -53,7 +54,7 @@ class StatusReporter:
         node: The node's address.
         query_status: Returns the current status from the network's server.
         state_folder: The node's state folder, with the sites' last heartbeats and the jobs' progress.
-        sign_in: Returns a newly authenticated hub client.
+        login: Provides the hub's client.
         clock: The time source.
     """
 
@@ -62,19 +63,19 @@ class StatusReporter:
         node: str,
         query_status: Callable[[], NetworkStatus],
         state_folder: Path,
-        sign_in: Callable[[], Client],
+        login: HubLogin,
         clock: Clock,
     ) -> None:
         self._node, self._query_status, self._state_folder = node, query_status, state_folder
-        self._sign_in, self._clock = sign_in, clock
+        self._login, self._clock = login, clock
         self._hub: Client | None = None
         self._reported: NetworkStatus | None = None
         self._summaries: dict[str, EgressSummary] = {}
-        self._refresh_at_s = self._sign_in_at_s = self._summaries_at_s = self._retry_at_s = -math.inf
+        self._refresh_at_s = self._summaries_at_s = self._retry_at_s = -math.inf
         self._failures = 0
 
-    def run_once(self) -> None:
-        """Send the hub the sites' status and the hospitals' shared egress log summaries, if changed or due.
+    def run_once(self, tasks: tuple[NetworkTask, ...] = ()) -> None:
+        """Send the hub the sites' status, `tasks` and the shared egress summaries, if changed or due.
 
         Signs in when necessary. Expected errors are logged, not raised; later calls retry with exponential
         backoff.
@@ -83,29 +84,22 @@ class StatusReporter:
         if now_s < self._retry_at_s:
             return
         try:
-            self._report(now_s)
+            self._report(now_s, tasks)
             self._failures = 0
-        except (HubError, TierGlobalError, ProtocolError, OSError) as error:
-            reason = error.detail if isinstance(error, InnerJobError) else str(error)
-            log.warning("could not report the node's status: %s", sanitize_excerpt(reason))
+        except EXPECTED_ERRORS as error:
+            log.warning("could not report the node's status: %s", describe_error(error))
             self._reported = None
-            if isinstance(error, HubError) and error.status == HTTPStatus.UNAUTHORIZED:
-                self._sign_in_at_s = now_s
+            self._login.handle_error(error)
             self._failures += 1
-            self._retry_at_s = now_s + backoff_delay_s(
-                self._failures, POLL_INTERVAL_S, MAX_REFRESH_INTERVAL_S
-            )
+            self._retry_at_s = now_s + backoff_delay_s(self._failures, POLL_INTERVAL_S, _MAX_BACKOFF_S)
 
-    def _report(self, now_s: float) -> None:
+    def _report(self, now_s: float, tasks: tuple[NetworkTask, ...]) -> None:
         observed = self._query_status()
         if now_s >= self._refresh_at_s:
             self._reported, self._refresh_at_s = None, now_s + MAX_REFRESH_INTERVAL_S
-        if self._hub is None or now_s >= self._sign_in_at_s:
-            hub = self._sign_in()
-            if self._hub is not None:
-                self._hub.close()
+        if (hub := self._login.connect()) is not self._hub:
             # Resend all summaries, in case the hub was restored from a backup.
-            self._hub, self._sign_in_at_s, self._summaries = hub, now_s + SIGN_IN_INTERVAL_S, {}
+            self._hub, self._summaries = hub, {}
         heartbeats = {
             site.name: load_heartbeat(self._state_folder / HEARTBEAT_FOLDER, site.name)
             for site in observed.sites
@@ -114,18 +108,19 @@ class StatusReporter:
         status = status.model_copy(
             update={
                 "jobs": read_job_progress(self._state_folder),
+                "tasks": tasks,
                 "version": NODE_MESSAGES.label(collegium.__version__),
             }
         )
         if status != self._reported:
-            self._hub.report_sites(self._node, status)
+            hub.report_sites(self._node, status)
             self._reported = status
         shared = {name: each.summary for name, each in heartbeats.items() if each and each.summary}
         self._summaries = {name: sent for name, sent in self._summaries.items() if sent == shared.get(name)}
         if now_s >= self._summaries_at_s:
             self._summaries_at_s = now_s
             for name in sorted(shared.keys() - self._summaries.keys()):
-                self._hub.report_egress(self._node, name, shared[name])
+                hub.report_egress(self._node, name, shared[name])
                 self._summaries[name] = shared[name]
                 self._summaries_at_s += SUMMARY_INTERVAL_S
 
@@ -161,7 +156,7 @@ def merge_heartbeats(
 
 
 def report_forever(config: NodeConfig) -> NoReturn:
-    """Report the sites' status, and validate and deliver final models, signing in with the node's key."""
+    """Follow the tasks from their offer to their final model, and report the sites' status."""
     clock, errors = Clock(), queue.SimpleQueue[BaseException]()
 
     def with_current_key() -> NodeConfig:
@@ -187,16 +182,13 @@ def report_forever(config: NodeConfig) -> NoReturn:
             errors.put(error)
 
     with (
-        open_status_query(config) as query_status,
+        open_network_query(config) as network,
         open_sandboxed(config, run_step, TypeAdapter(None), 3 * MAX_JOB_S) as run_in_sandbox,
+        open_task_starter(config, with_current_key, clock) as starter,
     ):
-        reporter = StatusReporter(
-            config.address,
-            query_status,
-            config.state_folder,
-            lambda: open_operator_client(with_current_key()),
-            clock,
-        )
+        login = HubLogin(lambda: open_operator_client(with_current_key()), clock)
+        reporter = StatusReporter(config.address, network.status, config.state_folder, login, clock)
+        tracker = TaskTracker(config, cache(lambda: connect_chain(config)), login, network.offer, clock)
         steps = {"validate": config.validates_models, "deliver": config.delivers_models}
         scheduler = TaskEndScheduler(
             config.address,
@@ -204,10 +196,29 @@ def report_forever(config: NodeConfig) -> NoReturn:
             {step: partial(start_step, step) for step, is_on in steps.items() if is_on},
             clock,
         )
-        if config.reports_status:
-            threading.Thread(target=repeat, args=(reporter.run_once, POLL_INTERVAL_S), daemon=True).start()
+        loops: list[tuple[Callable[[], None], float]] = [
+            (partial(_track_and_report, config, tracker, reporter, clock), 0),
+            (partial(starter.run_once, tracker), _WAKE_INTERVAL_S),
+        ]
         if any(steps.values()):
-            threading.Thread(
-                target=repeat, args=(scheduler.run_once, _TASK_POLL_INTERVAL_S), daemon=True
-            ).start()
+            loops.append((scheduler.run_once, _TASK_POLL_INTERVAL_S))
+        for loop in loops:
+            threading.Thread(target=repeat, args=loop, daemon=True).start()
         raise errors.get()
+
+
+def _track_and_report(
+    config: NodeConfig, tracker: TaskTracker, reporter: StatusReporter, clock: Clock
+) -> NoReturn:
+    decisions, reported, report_at_s = Decisions(config.file), None, -math.inf
+    while True:
+        version = decisions.read_version()
+        tracker.run_once()
+        tasks = tuple(each.to_report() for each in tracker.tasks)
+        if config.reports_status and (tasks != reported or clock.monotonic_s() >= report_at_s):
+            reported, report_at_s = tasks, clock.monotonic_s() + POLL_INTERVAL_S
+            reporter.run_once(tasks)
+        # An operator who has just decided is waiting to see the effect.
+        track_at_s = clock.monotonic_s() + _TRACK_INTERVAL_S
+        while clock.monotonic_s() < track_at_s and decisions.read_version() == version:
+            clock.sleep(_WAKE_INTERVAL_S)

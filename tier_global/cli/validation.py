@@ -3,7 +3,6 @@
 import logging
 import secrets
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
@@ -13,11 +12,8 @@ from tempfile import TemporaryDirectory
 from pydantic import TypeAdapter
 
 from collegium.client.api import Client
-from collegium.client.errors import HubError
 from collegium.system.clock import Clock
 from collegium.system.files import atomic_write, locked_folder
-from collegium.system.retry import backoff_delay_s
-from contracts.errors import ProtocolError
 from contracts.job import Job
 from contracts.protocol.terms import DAY_S
 from contracts.protocol.views import TaskView
@@ -25,7 +21,8 @@ from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.validation.statistics import NetworkValidation
 from tier_global.cli.hub_link import connect_hub, verify_model
-from tier_global.errors import InnerJobError, TierGlobalError
+from tier_global.cli.retries import Retries
+from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport, connect_chain
 from tier_global.node.inner import InnerBackend
@@ -199,18 +196,17 @@ class TaskEndScheduler:
     ) -> None:
         self._node, self._connect, self._steps, self._clock = node, connect, steps, clock
         self._finished: set[tuple[str, int]] = set()
-        self._failures = Counter[str]()
-        self._retry_at_s: dict[str, float] = {}
+        self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
 
     def run_once(self) -> None:
         """Run the steps that are due. Expected errors are logged, and retried with backoff."""
-        self._attempt("list the finished tasks", self._check_tasks)
+        self._retries.attempt("list the finished tasks", self._check_tasks)
 
     def _check_tasks(self) -> None:
         for task in range(1, self._connect().read(int, "Tasks", "taskCount") + 1):
             for step in self._steps:
                 if (step, task) not in self._finished:
-                    self._attempt(f"{step} task {task}", partial(self._check_task, step, task))
+                    self._retries.attempt(f"{step} task {task}", partial(self._check_task, step, task))
 
     def _check_task(self, step: str, task: int) -> None:
         if not (state := self._connect().task(task)).is_over:
@@ -221,16 +217,3 @@ class TaskEndScheduler:
             self._steps[step](task)
             log.info("%s the model of task %d: done", step, task)
         self._finished.add((step, task))
-
-    def _attempt(self, what: str, work: Callable[[], None]) -> None:
-        if self._clock.monotonic_s() < self._retry_at_s.get(what, 0):
-            return
-        try:
-            work()
-            del self._failures[what]
-        except (HubError, TierGlobalError, ProtocolError, OSError) as error:
-            reason = error.detail if isinstance(error, InnerJobError) else str(error)
-            log.warning("could not %s: %s", what, sanitize_excerpt(reason))
-            self._failures[what] += 1
-            backoff_s = backoff_delay_s(self._failures[what], _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
-            self._retry_at_s[what] = self._clock.monotonic_s() + backoff_s

@@ -1,13 +1,15 @@
 """A node's settings, ``node.toml``."""
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
+from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, TypeAdapter, ValidationError, model_validator
 
 from collegium.http.proxies import ProxyUrl
 from collegium.system.api_settings import ApiSettings
 from collegium.system.settings_file import InvalidSettingsError, read_settings
+from contracts.api.base import Name
 from contracts.digests import Digest, sha256_digest
 from contracts.protocol.invite import HttpUrl
 from contracts.protocol.messages import Address
@@ -15,6 +17,8 @@ from contracts.versions import NODE_SETTINGS
 from tier_global.errors import SetupError
 
 SETTINGS_FILE = "node.toml"
+
+_NAME: TypeAdapter[str] = TypeAdapter(Name)
 
 
 class NodeConfig(BaseModel):
@@ -66,6 +70,11 @@ class NodeConfig(BaseModel):
         str | None, Field(pattern=r"^[\w.]+:\w+$", examples=["my_package:MyBackend"])
     ] = None
     """An installed Python class, as ``MODULE:NAME``, to use instead of the built-in inner tier."""
+    decision_timeout_seconds: Annotated[float, Field(ge=0, allow_inf_nan=False)] = 259_200
+    """How long after your approval of a task the node waits for all hospitals to get ready or to refuse.
+
+    It then signs as soon as `min_sites` are ready. The same holds for counting a template's records.
+    """
     delivers_models: bool = True
     """Whether the node sends a task's final model to the hospitals that approved the task."""
     validates_models: bool = True
@@ -73,8 +82,8 @@ class NodeConfig(BaseModel):
     reports_status: bool = True
     """Whether the node reports the status of its sites to the hub.
 
-    A report contains their names, versions, problems and certificate expiry, the summaries that hospitals
-    share, and the progress of running jobs.
+    A report contains their names, versions, problems and certificate expiry, their state in each task, the
+    summaries that hospitals share, and the progress of running jobs.
     """
     proxy_url: Annotated[ProxyUrl | None, Field(examples=["http://user:password@proxy.example:3128"])] = None
     """The HTTP proxy for HTTPS connections to the hub and the RPC endpoint.
@@ -107,6 +116,13 @@ class NodeConfig(BaseModel):
     def file(self) -> Path:
         """The absolute path of the settings file."""
         return self._file
+
+    @property
+    def network_name(self) -> str | None:
+        """The name in the `network` table, if the hub could know the network by it."""
+        with suppress(ValidationError):
+            return _NAME.validate_python(self.network.get("name"))
+        return None
 
     @property
     def effective_superlink_url(self) -> str:

@@ -6,7 +6,7 @@ The backend is loaded by name, because the tiers do not import each other (ADR 0
 
 import tempfile
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Protocol, TypeVar, runtime_checkable
@@ -15,6 +15,8 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, with_config
 
 from collegium.system.checks import Check, failed
 from contracts.adapter.manifest import Buffer
+from contracts.api.lifecycle import NetworkReports, Offer
+from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import NetworkStatus
 from contracts.buffers import map_file
 from contracts.job import Job, JobFiles
@@ -87,6 +89,17 @@ class InnerBackend(Protocol):
 
     def deliver(self, job: Job, files: JobFiles, out: Path, sites: Collection[str]) -> set[str]:
         """Have `sites` store the job's parent as the task's final model, and return those to try again."""
+
+    def offer(self, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+        """Offer the hospitals these tasks instead of the earlier ones, and return their reports.
+
+        Args:
+            offers: The tasks.
+            file: One of the `missing_files` of the previous result, or no bytes.
+        """
+
+    def count(self, spec: TaskSpec) -> DatasetStatistics:
+        """Return the sum of the counts of the hospitals that are ready to count their records for a task."""
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of each hospital's policy, which the node signs when it approves a task."""

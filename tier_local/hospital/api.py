@@ -65,18 +65,18 @@ from tier_local.hospital.operations import (
     HospitalStatus,
     PluginSummary,
     TaskReview,
-    TaskSummary,
     Withdrawal,
     hash_policy,
 )
 from tier_local.hospital.pause import pause_site, resume_site
+from tier_local.hospital.tasks import TaskSummary
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.invites import HospitalInvite
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.site.policy.approval import MAX_DAYS, plan_grant
+from tier_local.site.policy.approval import MAX_DAYS
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport
 from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Grant, OutsideWeights, Policy
@@ -107,7 +107,7 @@ def _find_offer(digest: DigestPath, hospital: HospitalDep) -> TaskSpec:
 async def _read_wheel(request: Request) -> bytes:
     with tempfile.TemporaryDirectory() as folder:
         await _save_upload(request, file := Path(folder, "upload"), MAX_PLUGIN_BYTES)
-        return read_wheel(file)
+        return read_wheel(file) if file.stat().st_size else b""
 
 
 WheelBody = Annotated[bytes, Depends(_read_wheel)]
@@ -121,9 +121,13 @@ LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 
 def _plan_grant(
     spec: OfferDep,
+    hospital: HospitalDep,
     dataset: Annotated[DatasetName | None, Query(description="The data set that the task gets.")] = None,
     use: Annotated[
-        list[GrantedUse] | None, Query(description="Default: all. `statistics` includes validation.")
+        list[GrantedUse] | None,
+        Query(
+            description="Default: all; for a feasibility request, `statistics`, which includes validation."
+        ),
     ] = None,
     rounds: Annotated[
         int | None, Query(ge=1, le=MAX_ROUNDS, description="Default: as in the spec, or else 5.")
@@ -136,7 +140,7 @@ def _plan_grant(
     ] = None,
 ) -> Grant | None:
     if dataset is not None:
-        return plan_grant(spec, dataset, rounds, use, days, accept_weights)
+        return hospital.plan_grant(spec, dataset, rounds, use, days, accept_weights)
     if (use, rounds, days, accept_weights) != (None, None, None, None):
         raise bad_input("use, rounds, days and accept_weights need a dataset", "no_dataset")
     return None
@@ -233,7 +237,7 @@ def resume(hospital: HospitalDep) -> HospitalStatus:
 
 @read_or_review.get("/v1/tasks")
 def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[TaskSummary]:
-    """List the offered and the approved tasks."""
+    """List the offered and the approved tasks, with their state and for whom they wait."""
     return paging.by_position(hospital.list_tasks())
 
 
@@ -243,8 +247,8 @@ def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskR
 
     With the parameters of an approval, the description includes what that would grant.
     """
-    obstacle = hospital.find_obstacle(spec, grant.dataset) if grant else None
-    return hospital.review_task(spec, grant).model_copy(update={"obstacle": obstacle})
+    conflict = hospital.find_conflict(spec, grant.dataset) if grant else None
+    return hospital.review_task(spec, grant).model_copy(update={"conflict": conflict})
 
 
 @policy_or_review.put("/v1/tasks/{digest}/approval", openapi_extra=OPTIONAL_FILE_BODY)
@@ -268,7 +272,7 @@ def approve_task(
 
 @operate_or_review.put("/v1/tasks/{digest}/refusal", status_code=HTTPStatus.NO_CONTENT)
 def refuse_task(digest: DigestPath, hospital: HospitalDep) -> None:
-    """Refuse a task. If it is approved, its work stops, even within a round."""
+    """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
     hospital.refuse_task(digest)
 
 
@@ -423,9 +427,22 @@ def inspect_plugin(wheel: WheelBody) -> PluginReview:
     return review_plugin(parse_wheel(wheel))
 
 
-@policy.put("/v1/plugins/{digest}", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+@read_or_review.get("/v1/plugins/{digest}")
+def review_offered_plugin(digest: Digest, hospital: HospitalDep) -> PluginReview:
+    """List the entry points, files and dependencies of a plugin that arrived with a task. It is not run."""
+    return review_plugin(parse_wheel(hospital.read_offered_plugin(digest)))
+
+
+@read_or_review.get("/v1/plugins/{digest}/file", **FILE_RESPONSE)
+def download_offered_plugin(digest: Digest, hospital: HospitalDep) -> Response:
+    """Download the wheel of a plugin that arrived with a task, to read its source."""
+    return Response(hospital.read_offered_plugin(digest), media_type="application/octet-stream")
+
+
+@policy.put("/v1/plugins/{digest}", status_code=HTTPStatus.ACCEPTED, openapi_extra=OPTIONAL_FILE_BODY)
 def approve_plugin(digest: Digest, wheel: WheelBody, hospital: HospitalDep, context: ContextDep) -> Job:
-    """Approve the wheel in the body, which must have this digest, and install it."""
+    """Approve and install the plugin with this digest: the wheel in the body, or the one that was offered."""
+    wheel = wheel or hospital.read_offered_plugin(digest)
     parse_wheel(wheel)
     return context.start_job(partial(hospital.approve_plugin, digest, wheel))
 

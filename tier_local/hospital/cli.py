@@ -42,7 +42,8 @@ plugin_app = app.add_group("plugin", "Approve, list and revoke the code that tas
 
 _MAX_OPT_OUT_BYTES = 256 << 20
 SpecOption = Annotated[
-    Path | None, typer.Option("--spec", help="A task.json. Default: the task that the network offered last.")
+    Path | None,
+    typer.Option("--spec", help="A task.json, or an offered task's digest. Default: the newest open task."),
 ]
 DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")]
 
@@ -190,9 +191,9 @@ def init(
 def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, device, certificates, server and disk, and try a task on its longest records."""
     with exit_on_error(translate_errors, as_json):
-        spec = read_spec_option(spec_file)
+        spec = read_spec_option(spec_file, config)
         hospital = open_hospital(config)
-        found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
+        found = hospital.run_doctor(spec or _find_current_task(hospital))
     exit_with_checks(found, as_json)
 
 
@@ -271,7 +272,8 @@ def approve(
     use: Annotated[
         list[str] | None,
         typer.Option(
-            help="train, evaluate or statistics. Repeatable. Default: all. `statistics` includes validation."
+            help="train, evaluate or statistics. Repeatable. `statistics` includes validation. "
+            "Default: all; for a feasibility request, statistics."
         ),
     ] = None,
     rounds: Annotated[
@@ -290,16 +292,15 @@ def approve(
 ) -> CommandResult:
     """Show what a task does with your records and what it risks, and approve it if you agree.
 
-    DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown. Approving a task
+    DIGEST is the SHA-256 of the task's spec. Default: the one task that awaits a decision. Approving a task
     again replaces its approval. A task without differential privacy first needs `collegium hospital waive`.
     A base model needs --accept-weights, as does an initial adapter that differs from the recomputed one.
     """
     from tier_local.files import mmap_copy
-    from tier_local.site.policy.approval import plan_grant
     from tier_local.site.policy.description import summarize_grant
     from tier_local.site.weights import is_own_start
 
-    spec = read_spec_option(spec_file)
+    spec = read_spec_option(spec_file, config)
     initial_file = None if initial_adapter is None else mmap_copy(initial_adapter)
     hospital = open_hospital(config)
     digest = None if digest is None else _parse_digest(digest)
@@ -308,7 +309,7 @@ def approve(
     spec, settings = spec or hospital.find_offer(digest), hospital.settings
     if digest not in (None, spec.digest):
         raise bad_input(f"{spec_file} has the digest {spec.digest}, not {digest}: ask the task's author")
-    grant = plan_grant(spec, dataset, rounds, use, days, accept_weights)
+    grant = hospital.plan_grant(spec, dataset, rounds, use, days, accept_weights)
     initial = (
         None
         if initial_file is None
@@ -367,7 +368,7 @@ def revoke(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
 
 @app.result_command("refuse")
 def refuse(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
-    """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
+    """Refuse a task, which your network learns. Revokes its approval if it has one."""
     hospital.refuse_task(digest := _parse_digest(digest))
     audit_command(hospital.file, f"refuse task {digest}")
     return CommandResult({"digest": digest}, f"{digest} is refused.")
@@ -375,14 +376,16 @@ def refuse(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
 
 @app.result_command("tasks")
 def tasks(hospital: HospitalDep) -> CommandResult:
-    """List the tasks that the network offered, newest first, and those that you approved."""
+    """List the offered and the approved tasks, newest first, with their state and for whom they wait."""
+    from contracts.api.lifecycle import format_state, format_wait
     from tier_local.site.policy.description import summarize_grant
 
     rows, lines = hospital.list_tasks(), []
     for row in rows:
-        lines.append(f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip())
-        if row.grant is not None:
-            lines.append(f"{'':<8}  {summarize_grant(row.grant)}")
+        title = f"{row.name or ''}{' (counts only)' if row.is_feasibility else ''}"
+        lines.append(f"{row.digest}  {title}: {format_state(row.state, row.round, row.obstacle)}")
+        notes = [row.grant and summarize_grant(row.grant), row.remedy, *map(format_wait, row.waits)]
+        lines += (f"  {each}" for each in notes if each)
     data = {"tasks": [row.model_dump() for row in rows]}
     return CommandResult(data, "\n".join(lines) or "No task was offered or approved.")
 
@@ -402,7 +405,7 @@ def fetch_model(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Download or copy a task's base model, and verify its digest."""
-    spec = read_spec_option(spec_file)
+    spec = read_spec_option(spec_file, config)
     hospital = open_hospital(config)
     folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
     if folder is not None:
@@ -460,7 +463,7 @@ def dataset(
         )
         raise bad_input(message, "no_dataset")
     choices = Registration(name, one_row_per_person, revoke_others, refresh) if register else None
-    spec, own = read_spec_option(spec_file), SiteMapping.load(mapping)
+    spec, own = read_spec_option(spec_file, config), SiteMapping.load(mapping)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with nullcontext() if file.is_dir() else file.open("rb") as source:
         hospital = open_hospital(config)
@@ -645,22 +648,28 @@ def withdraw(
 
 @plugin_app.result_command("approve")
 def approve_plugin(
-    wheel: Annotated[Path, typer.Argument(help="The plugin's wheel, from your network.")],
+    plugin: Annotated[str, typer.Argument(help="The digest of a plugin that came with a task, or a wheel.")],
     digest: Annotated[
         str | None, typer.Option(help="The digest that you have reviewed. Skips the question.")
     ] = None,
     config: ConfigOption = None,
 ) -> CommandResult:
     """Show what a plugin contains and, if you agree, install it into an environment of its own."""
+    from contracts.digests import is_digest
     from tier_local.plugins.review import review_plugin
     from tier_local.plugins.store import parse_wheel, read_wheel
+    from tier_local.site.offers import get_plugin_file
 
     # Read the caller's file before root switches to the site's user.
-    review = review_plugin(parse_wheel(data := read_wheel(wheel)))
+    data = None if is_digest(plugin) else read_wheel(Path(plugin))
     hospital = open_hospital(config)
+    wheel = plugin if data is not None else str(get_plugin_file(hospital.settings.state_folder, plugin))
+    review = review_plugin(
+        parse_wheel(data := hospital.read_offered_plugin(plugin) if data is None else data)
+    )
     print_status(str(review))
     if digest is None:
-        print_status(f"To read its source: collegium plugin inspect {shlex.quote(str(wheel))} --out FOLDER")
+        print_status(f"To read its source: collegium plugin inspect {shlex.quote(wheel)} --out FOLDER")
         _confirm(f"let {review.digest} run at {hospital.settings.name}", "--digest")
     approved = hospital.approve_plugin(
         review.digest if digest is None else _parse_digest(digest), data, print_status
@@ -750,17 +759,34 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield "None was trained on, so there is nothing to tell your network."
 
 
-def read_spec_option(spec_file: Path | None) -> "TaskSpec | None":
-    """Read the caller's task file. Call this before root switches to the site's user."""
+def read_spec_option(spec_file: Path | None, config: Path | None = None) -> "TaskSpec | None":
+    """Read the caller's task file, or an offered task by digest. Call this before root switches users."""
+    from collegium.machine.commands import run_as_owner
+    from collegium.system.settings_file import find_settings
+    from contracts.digests import is_digest
+    from contracts.task import TaskSpec
+    from tier_local.hospital.operations import Hospital
     from tier_local.runners.commands import read_spec
 
-    return None if spec_file is None else read_spec(spec_file)
+    if spec_file is None or not is_digest(digest := str(spec_file)):
+        return None if spec_file is None else read_spec(spec_file)
+    file = find_settings("hospital", config)
+    return TaskSpec.parse(
+        run_as_owner(file.parent, bytes, lambda: Hospital.load(file).find_offer(digest).canonical_bytes())
+    )
+
+
+def _find_current_task(hospital: "Hospital") -> "TaskSpec | None":
+    """Return the newest open task that is approved but not ready, or else ready, or else undecided."""
+    ranks = {"approved": 0, "ready": 1, "in_round": 1, "offered": 2}
+    tasks = [each for each in hospital.list_tasks() if each.name is not None and each.state in ranks]
+    return hospital.find_offer(min(tasks, key=lambda each: ranks[each.state]).digest) if tasks else None
 
 
 def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
-    """Return the task that the network offered last, provided that it is approved."""
-    if (spec := next(iter(hospital.list_offers()), None)) is None:
-        raise bad_input("the network has not offered a task yet: give one with --spec")
+    """Return the current task, provided that it is approved."""
+    if (spec := _find_current_task(hospital)) is None:
+        raise bad_input("the network offers no open task: give one with --spec")
     hospital.require_approved(spec)
     return spec
 

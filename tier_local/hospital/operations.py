@@ -18,7 +18,6 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 import collegium
 from collegium.cli.output import CommandError, bad_input
 from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
-from collegium.machine.commands import REFUSALS_FOLDER
 from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import Check
 from collegium.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
@@ -50,6 +49,7 @@ from tier_local.hospital.dataset_fit import (
     measure_retained_share,
 )
 from tier_local.hospital.datasets import DatasetProtection, Registration
+from tier_local.hospital.tasks import TaskSummary, TaskView
 from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
@@ -62,6 +62,7 @@ from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.final_models import iter_final_model
 from tier_local.site.gpu_queue import GpuLease
+from tier_local.site.offers import InboxState, read_offered_plugin
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.egress import lock_egress_log
@@ -102,7 +103,6 @@ _Model = TypeVar("_Model", bound=BaseModel)
 StartCheck = Callable[[SiteFile, TaskSpec], bool]
 """A form of `weights.is_own_start`."""
 SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
-TaskStatus = Literal["pending", "approved", "expired", "refused"]
 
 
 class HospitalStatus(BaseModel):
@@ -121,15 +121,6 @@ class HospitalStatus(BaseModel):
     policy_digest: str | None
     certificate_expires_unix_s: int | None
     key_fingerprint: str | None
-
-
-class TaskSummary(BaseModel):
-    """A task at a hospital. `name` is null for an approved task whose spec the site does not have."""
-
-    digest: str
-    name: str | None
-    status: TaskStatus
-    grant: Grant | None
 
 
 class FinalModel(BaseModel):
@@ -157,13 +148,13 @@ class DatasetSummary(BaseModel):
 class TaskReview(TaskSummary):
     """A task's use of the hospital's records in plain language, and its risks.
 
-    Each line of `description` is `Label: text`. `obstacle` says why the data set of a planned approval
+    Each line of `description` is `Label: text`. `conflict` says why the data set of a planned approval
     cannot serve the task. Only the approval itself checks the stored values.
     """
 
     planned_rounds: int
     has_base_model: bool
-    obstacle: str | None = None
+    conflict: str | None = None
     description: list[str]
     warnings: list[Risk]
 
@@ -296,8 +287,8 @@ class Hospital:
                 raise bad_input(str(error), "invalid_policy") from None
             if new.site != old.site:
                 raise bad_input(f"site can be changed only in {file}", "invalid_policy")
-            if (new.grants, new.datasets) != (old.grants, old.datasets):
-                message = "grants and datasets change only by approving, registering and waiving"
+            if (new.grants, new.refusals, new.datasets) != (old.grants, old.refusals, old.datasets):
+                message = "grants, refusals and datasets change only by deciding, registering and waiving"
                 raise bad_input(message, "invalid_policy")
             approval.replace_policy(file, new)
         return new
@@ -307,23 +298,51 @@ class Hospital:
         return approval.list_offered_tasks(self.settings.state_folder)
 
     def find_offer(self, digest: str | None) -> TaskSpec:
-        """Return the offered or approved spec with this digest; without one, the newest that is pending."""
-        policy = self.read_policy()
-        for spec in self.list_offers():
-            if spec.digest == digest or (
-                digest is None and self._get_status(spec.digest, policy) == "pending"
-            ):
-                return spec
-        what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
-        raise NotFoundError(f"the network has offered {what}; it offers a task by trying to approve it")
+        """Return the offered or approved spec with this digest; without one, the only undecided one."""
+        if digest is None:
+            offered = [each for each in self.list_tasks() if each.state == "offered"]
+            if len(offered) > 1:
+                names = "; ".join(f"{each.digest} ({each.name})" for each in offered)
+                raise bad_input(f"several tasks are offered, so name one: {names}", "several_offers")
+            if not offered:
+                raise NotFoundError("no task awaits a decision; `collegium hospital tasks` lists the others")
+            digest = offered[0].digest
+        if spec := next((each for each in self.list_offers() if each.digest == digest), None):
+            return spec
+        raise NotFoundError(f"the network has offered no task with the digest {digest}")
 
     def list_tasks(self) -> list[TaskSummary]:
-        """Return the offered tasks, newest first, followed by the other approved ones."""
-        policy, names = self.read_policy(), {spec.digest: spec.name for spec in self.list_offers()}
+        """Return the offered tasks, newest first, then the other approved ones. Connects to nothing."""
+        view, specs = self._read_task_view(), {spec.digest: spec for spec in self.list_offers()}
         return [
-            self._summarize_task(digest, names.get(digest), policy)
-            for digest in dict.fromkeys([*names, *policy.grants])
+            view.summarize(digest, specs.get(digest))
+            for digest in dict.fromkeys([*specs, *view.policy.grants])
         ]
+
+    def plan_grant(
+        self,
+        spec: TaskSpec,
+        dataset: str,
+        rounds: int | None = None,
+        uses: Sequence[str] | None = None,
+        days: int | None = None,
+        outside_weights: Sequence[str] | None = None,
+    ) -> Grant:
+        """Return what an approval would grant. A request for counts gets only `statistics` by default."""
+        inbox = InboxState.read(self.settings.state_folder)
+        if not uses and (digest := spec.digest) in inbox.templates:
+            if inbox.offers[digest].task is not None:
+                # The server may have changed its offer since the reviewer read it.
+                message = "this task was first offered for counts alone, so name each use that you permit"
+                raise bad_input(message, "no_use")
+            uses = ["statistics"]
+        return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights)
+
+    def read_offered_plugin(self, digest: str) -> bytes:
+        """Return the wheel with this digest, which the network has sent with an offer."""
+        if (wheel := read_offered_plugin(self.settings.state_folder, digest)) is None:
+            raise NotFoundError(f"no plugin with the digest {digest} has arrived with an open task")
+        return wheel
 
     def list_datasets(self) -> list[DatasetSummary]:
         """Return the data sets that have records."""
@@ -401,8 +420,12 @@ class Hospital:
     def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> TaskReview:
         """Describe a task for the person who decides about it, with a planned grant or else its own."""
         policy = self.read_policy()
-        summary = self._summarize_task(spec.digest, spec.name, policy)
+        summary = self._read_task_view().summarize(spec.digest, spec)
         description, warnings = describe_task(spec), find_risks(spec, policy)
+        if summary.is_feasibility:
+            description.insert(
+                0, "Stage:       Feasibility. Only counts are asked for; training needs another approval."
+            )
         description += describe_parties(spec, self.settings.network)
         description += describe_weights(spec, grant := grant or summary.grant)
         if grant:
@@ -427,7 +450,7 @@ class Hospital:
             warnings=warnings,
         )
 
-    def find_obstacle(self, spec: TaskSpec, dataset: str) -> str | None:
+    def find_conflict(self, spec: TaskSpec, dataset: str) -> str | None:
         """Return why a data set's protection or stored columns rule out a task's approval, if they do.
 
         No value decides this: any token can ask, about a spec that the server chose, and is not audited.
@@ -464,7 +487,6 @@ class Hospital:
         self.require_approvable(spec, grant, is_own_start)
         approval.approve_task(self.settings.policy_file, spec.digest, grant)
         approval.store_offered_task(self.settings.state_folder, spec, approved=None)
-        self._get_refusal_file(spec.digest).unlink(missing_ok=True)
 
     def revoke_task(self, digest: str) -> None:
         """Revoke a task's approval, and delete its checkpoints. Its work stops, even within a round."""
@@ -472,13 +494,11 @@ class Hospital:
         delete_checkpoints(self.settings.state_folder, digest)
 
     def refuse_task(self, digest: str) -> None:
-        """Mark a task as refused, so that it is no longer pending. Revokes its approval if it has one."""
-        if self.read_policy().approves(digest):
-            self.revoke_task(digest)
-        else:
+        """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
+        if not self.read_policy().approves(digest):
             self.find_offer(digest)
-        self._get_refusal_file(digest).parent.mkdir(mode=0o700, exist_ok=True)
-        self._get_refusal_file(digest).touch()
+        approval.refuse_task(self.settings.policy_file, digest)
+        delete_checkpoints(self.settings.state_folder, digest)
 
     def require_approved(self, spec: TaskSpec) -> None:
         """Raise unless an offered task is approved. The server chose its spec, and so its base model."""
@@ -897,9 +917,9 @@ class Hospital:
             raise InvalidInputError(f"{file} is damaged; register the records again") from None
         return provenance if provenance.records_digest == hash_record_files(folder) else None
 
-    def _summarize_task(self, digest: str, name: str | None, policy: Policy) -> TaskSummary:
-        status = self._get_status(digest, policy)
-        return TaskSummary(digest=digest, name=name, status=status, grant=policy.grants.get(digest))
+    def _read_task_view(self) -> TaskView:
+        inbox = InboxState.read(self.settings.state_folder)
+        return TaskView(self.settings.site_file(), self.read_policy(), inbox, int(time.time()))
 
     def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
         try:
@@ -935,14 +955,6 @@ class Hospital:
 
     def _get_results_folder(self, digest: str) -> Path:
         return self.file.with_name(provisioning.RESULTS_FOLDER) / digest
-
-    def _get_refusal_file(self, digest: str) -> Path:
-        return self.file.with_name(REFUSALS_FOLDER) / digest
-
-    def _get_status(self, digest: str, policy: Policy) -> TaskStatus:
-        if grant := policy.grants.get(digest):
-            return "approved" if time.time() < grant.expires_unix_s else "expired"
-        return "refused" if self._get_refusal_file(digest).exists() else "pending"
 
     def _find_dataset(self, name: str) -> Path:
         if (folder := self.settings.find_datasets().get(name)) is None:

@@ -52,7 +52,7 @@ def audit(
     from tier_local.files import mmap_copy
     from tier_local.report import ADAPTER_FILE
 
-    spec = read_spec_option(spec_file)
+    spec = read_spec_option(spec_file, config)
     if initial_adapter is None and spec_file is not None and spec_file.with_name(ADAPTER_FILE).exists():
         initial_adapter = spec_file.with_name(ADAPTER_FILE)
     # Open the caller's files before root switches to the site's user.
@@ -106,7 +106,7 @@ def recover(
 
     With --assume-spent, it also replaces an egress log that is damaged or was rolled back.
     """
-    specs = [spec for file in spec_files or () if (spec := read_spec_option(file))]
+    specs = [spec for file in spec_files or () if (spec := read_spec_option(file, config))]
     hospital = open_hospital(config)
     if assume_spent == (old_state is not None) or (specs and old_state):
         raise bad_input("pass either --old-state, or --assume-spent with any --spec")

@@ -34,6 +34,7 @@ from tier_local.errors import InnerRoundError, JobFailedError, ServerUnavailable
 from tier_local.network import MAX_SILENCE_S
 from tier_local.nvflare.patches.message_rules import DISPATCHER_CHANNEL, MESSAGE_RULES
 from tier_local.server.dispatcher import LONG_POLL_S, Dispatcher
+from tier_local.server.offer_board import get_board
 from tier_local.server.outcome import Outcome
 
 JOBS_FOLDER = "dispatcher"
@@ -50,8 +51,10 @@ class DispatcherService(FLComponent):  # type: ignore[misc] # NVFlare ships no t
         """Start the dispatcher with the server, and tell it whenever an NVFlare job has ended."""
         if event_type == EventType.SYSTEM_START:
             engine = fl_ctx.get_engine()
-            folder = Path(fl_ctx.get_workspace().get_root_dir(), JOBS_FOLDER)
-            self._dispatcher = Dispatcher(folder, partial(_includes_sites, engine))
+            workspace = Path(fl_ctx.get_workspace().get_root_dir())
+            self._dispatcher = Dispatcher(
+                workspace / JOBS_FOLDER, partial(_includes_sites, engine), get_board(workspace)
+            )
             serve_dispatcher(engine.server.cell, self._dispatcher)
         elif event_type in (EventType.JOB_ABORTED, EventType.JOB_COMPLETED) and self._dispatcher is not None:
             jobs = fl_ctx.get_engine().get_component(SystemComponents.JOB_MANAGER)

@@ -34,6 +34,7 @@ from tier_local.provisioning.connection import (
 )
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.members import MEMBERS_VARIABLE
+from tier_local.server.offer_board import get_board
 
 Purpose = Literal["main", "job"]
 
@@ -84,7 +85,8 @@ class _ServerDriver(_Driver):
         wrap = partial(QueuedConnection, self.kit.server_name)
         if self.purpose == "job":
             return ConcurrentHandshakeServer(self, connector, wrap)
-        return MemberListener(self.kit.name, Path(os.environ[MEMBERS_VARIABLE]), self, connector, wrap)
+        members_folder, board = Path(os.environ[MEMBERS_VARIABLE]), get_board(self.kit.folder)
+        return MemberListener(self.kit.name, members_folder, board, self, connector, wrap)
 
 
 class _SiteDriver(_Driver):

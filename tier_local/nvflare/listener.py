@@ -80,7 +80,11 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
             request.settimeout(None)
         peer_name = get_certificate_common_name(request.getpeercert())
         with self._slot(peer_name, MAX_CONNECTIONS, request):
-            serve_connection(self.driver, self._wrap(request, self.connector, secure=True))
+            self.serve(request)
+
+    def serve(self, connection: ssl.SSLSocket) -> None:
+        """Pass an authorized connection to NVFlare until it ends."""
+        serve_connection(self.driver, self._wrap(connection, self.connector, secure=True))
 
     def authorize(self, connection: ssl.SSLSocket) -> bool:
         """Return whether to serve a peer whose certificate is valid. Subclasses may refuse some."""

@@ -10,6 +10,7 @@ Tests: `tests/integration/tier_local/runners/test_production.py`.
 import argparse
 import gc
 import sys
+import threading
 from pathlib import Path
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
@@ -19,6 +20,8 @@ from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.launchers import launch_jobs_as_forks
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.offer_channel import follow_offers
+from tier_local.site.settings import SiteFile
 
 
 def load_kit_from_arguments() -> Kit:
@@ -57,6 +60,9 @@ def main() -> int:
         tune_garbage_collector()
     else:
         from nvflare.private.fed.app.client import client_train as process
+
+        site = SiteFile.load(kit.site_files_folder, kit.name)
+        threading.Thread(target=follow_offers, args=(kit, site), name="offers", daemon=True).start()
 
     arguments = process.parse_arguments()
     return int(

@@ -21,6 +21,8 @@ from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Re
 from tier_local.provisioning.invites import INVITE_NAME_PREFIX, InviteRelay
 from tier_local.provisioning.kit import NODE_NAME_MARKER, get_subject, hash_public_key
 from tier_local.provisioning.members import read_members
+from tier_local.provisioning.offer_channel import serve_node, serve_site
+from tier_local.server.offer_board import OfferBoard
 
 _CHECK_INTERVAL_S = 1.0
 
@@ -32,13 +34,14 @@ class _Peer:
     certificate: Certificate
     version: str | None
     """Set for the connection of a site's main process."""
+    is_for_offers: bool
 
 
 class MemberListener(ConcurrentHandshakeServer):
     """Listener that refuses and disconnects every key that is not in the member list."""
 
-    def __init__(self, own_name: str, members_folder: Path, *args: Any) -> None:
-        self._own_name, self._members_folder = own_name, members_folder
+    def __init__(self, own_name: str, members_folder: Path, board: OfferBoard, *args: Any) -> None:
+        self._own_name, self._members_folder, self._board = own_name, members_folder, board
         self._peers: dict[ssl.SSLSocket, _Peer] = {}
         self._invites = InviteRelay(members_folder)
         super().__init__(*args)
@@ -70,10 +73,21 @@ class MemberListener(ConcurrentHandshakeServer):
             _log.warning("closing the connection of %s: %s", name, refusal)
             return False
         version = greeting.version if greeting and greeting.purpose == "main" else None
-        self._peers[connection] = _Peer(certificate, version)
+        self._peers[connection] = _Peer(
+            certificate, version, greeting is not None and greeting.purpose == "offers"
+        )
         if version is not None:
             close_when_silent(connection)
         return greeting is None or greeting.purpose != "probe"
+
+    def serve(self, connection: ssl.SSLSocket) -> None:
+        """Serve a member until its connection ends."""
+        if not (peer := self._peers[connection]).is_for_offers:
+            super().serve(connection)
+        elif NODE_NAME_MARKER in (name := get_subject(peer.certificate)):
+            serve_node(connection, self._board)
+        elif name != self._own_name:
+            serve_site(connection, self._board, name)
 
     def service_actions(self) -> None:
         """Disconnect the peers that are no longer members. `serve_forever` calls this."""

@@ -87,9 +87,12 @@ class _Greeting(BaseModel):
 
 
 class ClientGreeting(_Greeting):
-    """A client's first message. A site counts as connected while its `main` connection is open."""
+    """A client's first message. A site counts as connected while its `main` connection is open.
 
-    purpose: Literal["main", "job", "probe", "invite"]
+    With `offers`, the protocol of `offer_channel` follows instead of NVFlare's.
+    """
+
+    purpose: Literal["main", "job", "probe", "invite", "offers"]
     request: InvitedRequest | None = None
     """With the purpose `invite`, a hospital sends one, and the node collects one."""
 

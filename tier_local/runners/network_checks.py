@@ -13,6 +13,7 @@ from tier_local.messages import JOB_KIND_LABELS
 from tier_local.network import Network
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
+from tier_local.provisioning.offer_channel import query_decisions
 from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
 from tier_local.server.outcome import DryRunFailure
@@ -40,6 +41,7 @@ def network_checks(
     """
     found: list[Check] = []
     connected = names = [site.name for site in network.sites]
+    refused: list[str] = []
     try:
         if network.environment == "production" and network.admin_kit is not None:
             kit, now = Kit.load(network.admin_kit), datetime.now(UTC)
@@ -58,8 +60,14 @@ def network_checks(
                 for name in members
                 if name not in names
             ]
+            if spec is not None:
+                refused = [
+                    name for name, each in query_decisions(kit, spec.digest).items() if each == "refused"
+                ]
         if spec is not None and all_pass(found):
             network = network.select_training_sites()
+            network = network.select_sites(refused, spec.training.count_required_sites(len(network.sites)))
+            found += [note(name, "has refused the task") for name in refused]
             connected = [site.name for site in network.sites if site.name in connected]
             found += _check_dry_run(network, connected, spec, rounds, out_folder)
     except InnerRoundError as error:
@@ -84,9 +92,17 @@ def _check_dry_run(
     network: Network, connected: Sequence[str], spec: TaskSpec, rounds: int, out_folder: Path
 ) -> Iterator[Check]:
     sites = tuple(site for site in network.sites if site.name in connected)
-    overrides: dict[str, object] = {"sites": sites, "min_sites": None, "reply_timeout_seconds": None}
-    if not len(sites) == len(network.sites) == network.required_sites:
-        # The rounds cannot reuse a standing job with other sites or another quorum.
+    if not sites:
+        yield failed("hospitals", "none of those that have not refused the task is connected")
+        return
+    required = network.required_sites
+    overrides: dict[str, object] = {
+        "sites": sites,
+        "min_sites": min(required, len(sites)),
+        "reply_timeout_seconds": None,
+    }
+    if len(sites) < len(network.sites):
+        # The rounds cannot reuse a standing job with other sites.
         overrides["standing_job_timeout_seconds"] = 1
     job = Job(
         kind="train",
@@ -98,7 +114,7 @@ def _check_dry_run(
     )
     failures = run_job(network.model_copy(update=overrides), job, {}, out_folder).outcome.dry_run_failures
     unable = {each.site for each in failures if each.rule not in _TRANSIENT_RULES}
-    are_enough = len(connected) - len(unable) >= network.required_sites
+    are_enough = len(connected) - len(unable) >= required
     without_policy = {each.name for each in sites if each.data_folder and not each.policy_file}
     for site in connected:
         own = [each for each in failures if each.site == site]

@@ -1,14 +1,17 @@
-"""A network's status between jobs: which sites are connected, and when certificates expire."""
+"""A network's status between jobs: which sites are connected and ready, and when certificates expire."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 from cryptography.x509 import Certificate
 
+from contracts.api.lifecycle import HospitalReports, NetworkReports, Offer, Participation
 from contracts.api.status import NetworkStatus, SiteProblem, SiteStatus
 from tier_local.network import Network
 from tier_local.provisioning.connection import ConnectionFailedError
 from tier_local.provisioning.kit import Kit, read_certificate
 from tier_local.provisioning.kit_checks import probe_server
+from tier_local.provisioning.offer_channel import post_offers
 
 
 def get_network_status(network: Network) -> NetworkStatus:
@@ -37,6 +40,29 @@ def get_network_status(network: Network) -> NetworkStatus:
             for name, problem in problems.items()
         ),
         certificate_expires_unix_s=find_earliest_expiry(kit, certificate),
+    )
+
+
+def offer_tasks(network: Network, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+    """Give the network's server the offers and one of their files, and return the hospitals' reports.
+
+    An unreachable server raises nothing. Outside production, all sites are ready.
+
+    Raises:
+        InvalidInputError: The admin kit is invalid.
+    """
+    names, reports = tuple(site.name for site in network.sites), None
+    if network.environment != "production" or network.admin_kit is None:
+        ready = {each.spec_digest: Participation(decision="ready", since_unix_s=0) for each in offers}
+        reports = HospitalReports(sites=dict.fromkeys(names, ready), connected=names)
+    else:
+        with suppress(ConnectionFailedError):
+            reports = post_offers(Kit.load(network.admin_kit), tuple(offers), file)
+    return NetworkReports(
+        sites=names,
+        training_sites=tuple(site.name for site in network.training_sites),
+        min_sites=max(1, network.required_sites),
+        reports=reports,
     )
 
 

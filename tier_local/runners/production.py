@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,7 @@ from tier_local.network import Network, Roster
 from tier_local.nvflare.admin_session import CONNECT_SECONDS, admin_session
 from tier_local.provisioning.job_folder import write_job_folder
 from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.offer_channel import query_decisions
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, JobStatus
 from tier_local.server.outcome import Outcome
@@ -56,14 +58,33 @@ def run_deployed(
         DeadlineExceededError: The deadline passed; the job is aborted.
         JobFailedError: The server is unreachable, rejects the job, or cannot start it.
     """
-    roster = network.build_roster(job.deadline_unix_s)
-    key, idle_timeout_s = _derive_key(job, roster), network.standing_job_timeout_seconds
+    idle_timeout_s = network.standing_job_timeout_seconds
+
+    # Once, because a retry must find the job that it has submitted.
+    @cache
+    def choose_roster() -> Roster:
+        return _select_sites(network, job).build_roster(job.deadline_unix_s)
 
     def run() -> tuple[Outcome, memoryview | None]:
         with connect(network, job.deadline_unix_s) as (session, dispatcher):
+            key = _derive_key(job, roster := choose_roster())
             return _RemoteJob(job, roster, inputs, out, idle_timeout_s, key, session, dispatcher).run()
 
     return call_with_retry(run, ServerUnavailableError, job.deadline_unix_s - time.time())
+
+
+def _select_sites(network: Network, job: Job) -> Network:
+    """Leave out the hospitals that are not ready for a task, so that they start no process."""
+    if job.is_dry_run:
+        return network
+    assert network.admin_kit is not None
+    decisions = query_decisions(Kit.load(network.admin_kit), job.spec.digest)
+    if job.kind in ("validate", "deliver"):
+        # A hospital may join only for these.
+        return network.select_sites([name for name, each in decisions.items() if each == "refused"])
+    unready = [name for name, each in decisions.items() if each != "ready"]
+    min_sites = 1 if job.kind == "statistics" else job.spec.training.count_required_sites(len(network.sites))
+    return network.select_sites(unready, min_sites)
 
 
 @contextlib.contextmanager

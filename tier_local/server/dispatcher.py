@@ -27,6 +27,7 @@ from contracts.job import Job
 from tier_local.errors import JobFailedError
 from tier_local.files import list_newest_first
 from tier_local.network import Roster
+from tier_local.server.offer_board import OfferBoard
 from tier_local.server.outcome import RESULT_FILE, Outcome
 
 MAX_STANDING_JOBS = 4
@@ -37,6 +38,8 @@ CHUNK_BYTES = 1 << 20
 LONG_POLL_S = 10.0
 INPUTS_FOLDER = "inputs"
 _STATUS_FILE = "status.json"
+_MIN_IDLE_S = 30.0
+"""Long enough for the delivery and validation of a finished task to find its model still loaded."""
 
 FileName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9.-]{0,99}$")]
 """A name that cannot lead out of its folder."""
@@ -103,6 +106,7 @@ class Dispatcher:
         includes_sites: Given a standing job's name, some sites and a time, returns whether it runs at each
             of those sites that has been in contact since then, and at none that has gone silent. NVFlare
             cannot add a site to a running job.
+        board: Learns which sites failed, and says which idle standing jobs will get no more work.
         now_unix_s: The clock.
     """
 
@@ -110,10 +114,11 @@ class Dispatcher:
         self,
         folder: Path,
         includes_sites: Callable[[str, Collection[str], float], bool],
+        board: OfferBoard,
         now_unix_s: Callable[[], float] = time.time,
     ) -> None:
         self._folder, self._includes_sites, self._now_unix_s = folder, includes_sites, now_unix_s
-        self._changed = threading.Condition()
+        self._board, self._changed = board, threading.Condition()
         self._standing: dict[str, _StandingJob] = {}
         # Kept in memory, because a full disk is a likely cause.
         self._failures: dict[str, Outcome] = {}
@@ -209,7 +214,10 @@ class Dispatcher:
                 return "stop"
             if standing.idle_since_unix_s is None:
                 return standing.latest
-            if self._now_unix_s() - standing.idle_since_unix_s < standing.latest.idle_timeout_s:
+            latest, idle_s = standing.latest, self._now_unix_s() - standing.idle_since_unix_s
+            if idle_s < latest.idle_timeout_s and (
+                idle_s < _MIN_IDLE_S or self._board.expects_work(latest.job.spec.digest, latest.roster.sites)
+            ):
                 return "idle"
             del self._standing[name]
             return "stop"
@@ -311,6 +319,7 @@ class Dispatcher:
 
     def _store(self, submitted: SubmittedJob, outcome: Outcome) -> None:
         self._changed.notify_all()
+        self._board.record_outcome(submitted.job.spec.digest, outcome.heartbeats)
         folder = submitted.folder
         shutil.rmtree(folder / INPUTS_FOLDER, ignore_errors=True)
         if outcome.failure is None:

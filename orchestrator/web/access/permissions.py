@@ -89,7 +89,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "cancel_task": _ADMIN,
     "record_evaluation": _ADMIN,
     # Drafting a task in a form.
-    "list_task_templates": _ADMIN,
+    "list_task_templates": ("admin", "operator"),
     "put_task_template": _ADMIN,
     "delete_task_template": _ADMIN,
     "preview_draft": _ADMIN,

@@ -211,7 +211,8 @@ def test_round_runs_on_nodes_and_sites_whose_pods_were_replaced(site: Site, hub:
         hospital.wait_until_ready()
         node.wait_until_ready()
         terms = node.call("terms")["terms_digest"]
-        assert node.call("node approves", TERMS=terms)["error"]["code"] == "not_ready"
+        assert node.call("node approves", TERMS=terms)["error"] is None
+        until(lambda pod=hospital: pod.call("pending")["items"], "the offer")
         (offer,) = hospital.call("pending")["items"]
         hospital.copy_into(model, "/data/hospital/import")
         write_records(hospital.shell.folder / "notes.csv", 80, random.Random(number))
@@ -220,7 +221,6 @@ def test_round_runs_on_nodes_and_sites_whose_pods_were_replaced(site: Site, hub:
         ]
         for step in ("hospital approves", "records"):
             assert hospital.call(step, DIGEST=offer["digest"])["error"] is None
-        assert node.call("node approves", TERMS=terms)["error"] is None
     digest = hub.wait_for_final_round()
     node.call("download")
     assert file_digest(node.shell.folder / "adapter.safetensors") == digest

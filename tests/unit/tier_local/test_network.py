@@ -33,7 +33,10 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
     sites = [{"name": name} for name in ("one", "two", "three")]
     deployed = {"name": "aurora", "environment": "production", "admin_kit": "admin", "sites": sites}
     assert read(tmp_path, deployed).admin_kit == tmp_path.resolve() / "admin"
-    assert read(tmp_path, deployed).required_sites == 3
+    assert read(tmp_path, deployed).required_sites == 1
+    for unready, min_sites, expected in ((["two"], 1, 2), (["two"], 3, 3), (["one", "two", "three"], 1, 3)):
+        selected = read(tmp_path, deployed).select_sites(unready, min_sites)
+        assert (len(selected.sites), selected.required_sites) == (expected, min_sites)
     patient = read(tmp_path, deployed | {"min_sites": 2})
     assert patient.required_sites == 2
     deadline_unix_s = time.time() + 1000

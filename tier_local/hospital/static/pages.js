@@ -1,6 +1,6 @@
 // Each page reads the API, and returns its title, its lead and its content.
 import { call, listAll } from "./api.js";
-import { action, body, card, el, empty, facts, formatCount, formatTime, note, statusTag, table, tag } from "./ui.js";
+import { action, body, card, describeObstacle, el, empty, facts, formatCount, formatTime, listWaits, note, stateTag, table, tag } from "./ui.js";
 
 const PROBLEMS = {
   not_connected: "The site is not connected to its network.",
@@ -30,11 +30,14 @@ const listProblems = (status) => status.problems.map((code) => note("warn", PROB
 
 export async function inbox() {
   const [tasks, status] = await Promise.all([listAll("tasks"), call("status")]);
-  const pending = tasks.filter((task) => task.status === "pending");
-  const decided = tasks.filter((task) => task.status !== "pending").map(({ digest, status, grant }) =>
-    [linkTask(tasks, digest), statusTag(status), ...(grant ? [grant.dataset, grant.rounds, formatTime(grant.expires_unix_s)] : ["–", "–", "–"])]);
-  const offers = pending.map(({ digest, name }) => el("li",
-    el("div.grow", el("strong", linkTask(tasks, digest))),
+  const decided = tasks.filter((task) => task.state !== "offered").map((task) => [
+    linkTask(tasks, task.digest),
+    [stateTag(task), el("div", describeObstacle(task))],
+    task.waits.length ? listWaits(task) : "–",
+    ...(task.grant ? [task.grant.dataset, formatTime(task.grant.expires_unix_s)] : ["–", "–"]),
+  ]);
+  const offers = tasks.filter((task) => task.state === "offered").map(({ digest, name, is_feasibility: isCount }) => el("li",
+    el("div.grow", el("strong", linkTask(tasks, digest)), isCount && el("div.muted", "Asks only for counts.")),
     el("a.btn.btn-primary", { href: `#/tasks/${digest}`, "aria-label": `Review ${name}` }, "Review")));
   return {
     title: "Inbox",
@@ -42,7 +45,7 @@ export async function inbox() {
     content: [
       listProblems(status),
       card("Waiting for a decision", offers.length ? el("ul.rows", offers) : empty("No task is waiting.")),
-      decided.length > 0 && card("Decided", table("Decided tasks", ["Task", "Status", "Data set", "Rounds", "Expires"], decided)),
+      decided.length > 0 && card("Decided", table("Decided tasks", ["Task", "State", "Waiting for", "Data set", "Expires"], decided)),
     ],
   };
 }
@@ -55,7 +58,7 @@ export async function datasets() {
     ["Rejected rows", formatCount(check.rejected_rows)],
     ["Dictionary warnings", formatCount(check.warnings)],
   ];
-  const waiting = tasks.filter((task) => task.status === "approved" && !found.some((each) => each.name === task.grant.dataset));
+  const waiting = tasks.filter((task) => task.obstacle === "no_records");
   return {
     title: "Data sets",
     lead: found.length ? "What is registered, and which tasks use it. Counts include withdrawn records." : "No data set is registered.",

@@ -1,10 +1,10 @@
 // The review of a task. An approval takes two steps, so that it grants exactly the terms that were shown.
 import { call, listAll } from "./api.js";
-import { action, body, card, choice, el, errorNote, facts, field, fill, note, statusTag } from "./ui.js";
+import { action, body, card, choice, describeObstacle, el, errorNote, facts, field, fill, listWaits, note, stateTag } from "./ui.js";
 
 // The labels of the API's description, by section. Any other is listed under "How it trains".
 const SECTIONS = {
-  "Who asks, and why": /^(Asked by|Purpose|Task|Digest)$/,
+  "Who asks, and why": /^(Stage|Asked by|Purpose|Task|Digest)$/,
   "What it reads": /^(Reads|Learns|Column \d+|Subgroups|Positive label|Prompt|System text|Records|Trainer reads|Plugin)$/,
   "What leaves the hospital, and who receives it": /^(Sends|Statistics|Validation|Recipients|Masking|Privacy)$/,
 };
@@ -27,6 +27,16 @@ function describe(task) {
     Object.entries(SECTIONS).map(([title, labels]) => card(title, body(facts(rows.filter(([label]) => labels.test(label)))))),
     card("How it trains", body(facts(others))),
   ];
+}
+
+function describePlugin(plugin, isApproved) {
+  const list = (items) => (items.length ? items.map((each) => el("div", each)) : "None");
+  return card("Its plugin", body(plugin.warnings.map((text) => note("warn", text)), facts([
+    ["Name", plugin.name],
+    ["Approved", isApproved ? "Yes" : "No. Your operator must read its source, and approve it."],
+    ["Files", list(Object.keys(plugin.files))],
+    ["Locked packages", list(Object.keys(plugin.locked))],
+  ])));
 }
 
 function buildDecision(task, datasets, refresh) {
@@ -55,8 +65,8 @@ function buildDecision(task, datasets, refresh) {
       el("p", dataset ? `The data set has ${dataset.records} records.` : "The data set is new.",
         " The approval also covers records that your operator later registers there for this task."),
       listWarnings(planned.warnings.filter((risk) => !task.warnings.some((known) => known.message === risk.message))),
-      planned.obstacle && errorNote(`This cannot be approved: ${planned.obstacle}`),
-    ], "button.btn.btn-primary", "Approve", !planned.obstacle && `${path}/approval?${query}`);
+      planned.conflict && errorNote(`This cannot be approved: ${planned.conflict}`),
+    ], "button.btn.btn-primary", "Approve", !planned.conflict && `${path}/approval?${query}`);
   }
 
   const onsubmit = (event) => {
@@ -70,7 +80,7 @@ function buildDecision(task, datasets, refresh) {
   const form = el("form", { onsubmit },
     field("dataset", "Data set", `A new name${names.length ? `, or one of: ${names.join(", ")}` : ""}.`, { value: grant?.dataset, list: "datasets" }),
     el("datalist", { id: "datasets" }, names.map((value) => el("option", { value }))),
-    el("fieldset.field", el("legend", "Uses"), USES.map(([use, ...texts]) => choice("use", use, grant?.uses.includes(use) ?? true, ...texts))),
+    el("fieldset.field", el("legend", "Uses"), USES.map(([use, ...texts]) => choice("use", use, grant?.uses.includes(use) ?? (!task.is_feasibility || use === "statistics"), ...texts))),
     field("rounds", "Rounds", "Compare with the number that the council signed.", { type: "number", min: 1, value: grant?.rounds ?? task.planned_rounds }),
     field("days", "Days", "From today until the approval expires.", { type: "number", min: 1, value: 90 }),
     el("fieldset.field", el("legend", "Weights that you trust"),
@@ -78,7 +88,7 @@ function buildDecision(task, datasets, refresh) {
       accept("initial-adapter", "The author's initial adapter", "Only if your site cannot recompute it.")),
     el("div.actions.field",
       el("button.btn.btn-primary", "Review the approval"),
-      task.status !== "refused" && el("button.btn.bad", { type: "button", onclick: refuse }, "Refuse")));
+      task.state !== "refused" && el("button.btn.bad", { type: "button", onclick: refuse }, "Refuse")));
   fill(panel, form, errors);
   return panel;
 }
@@ -86,17 +96,21 @@ function buildDecision(task, datasets, refresh) {
 export async function review({ argument, token, refresh }) {
   if (!/^0x[0-9a-f]{64}$/.test(argument)) throw new Error("This is not the address of a task.");
   const [task, datasets, budget, policy] = await Promise.all([call(`tasks/${argument}`), listAll("datasets"), call("privacy"), call("policy")]);
+  const plugin = task.plugin && await call(`plugins/${task.plugin}`).then(
+    (found) => describePlugin(found, policy.plugins?.includes(task.plugin)),
+    (error) => (error.status === 404 ? null : card("Its plugin", body(errorNote(error.message)))));
   const mayDecide = ["review", "policy"].includes(token.scope);
   const spent = `Private tasks have spent ε = ${(budget.total?.epsilon ?? 0).toFixed(2)} of the hospital's limit of ${policy.privacy.max_total_epsilon}.`;
   return {
     title: task.name,
-    tag: statusTag(task.status),
+    tag: stateTag(task),
     lead: "What this task does with the hospital's records. Its name and all quoted text come from its author.",
     content: el("div.columns",
-      el("div", task.warnings.length > 0 && card("Warnings", body(listWarnings(task.warnings))), describe(task)),
+      el("div", task.warnings.length > 0 && card("Warnings", body(listWarnings(task.warnings))), describe(task), plugin),
       el("div",
+        (describeObstacle(task) || task.waits.length > 0) && card("Waiting for", body(el("div", describeObstacle(task)), listWaits(task))),
         task.grant && card("Approval", body(listTerms(task))),
-        el("div.screen-only", card(task.status === "pending" ? "Decision" : "Change the decision",
+        el("div.screen-only", card(task.state === "offered" ? "Decision" : "Change the decision",
           mayDecide ? buildDecision(task, datasets, refresh) : body("To decide here, sign in with a review or a policy token."))),
         card("Budget", body(spent)))),
   };

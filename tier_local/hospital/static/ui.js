@@ -26,10 +26,42 @@ export const empty = (text) => el("div.card-body.muted", text);
 export const card = (title, ...content) => el("section.card", el("div.card-header", el("h2", title)), content);
 export const facts = (rows) => el("dl.facts", rows.map(([name, value]) => [el("dt", name), el("dd", value)]));
 
-export function statusTag(status) {
-  const tones = { pending: "live", approved: "good", expired: "warn", refused: "neutral" };
-  return tag(status[0].toUpperCase() + status.slice(1), tones[status] ?? "neutral");
+const CAUSES = {
+  decision: "has not decided yet",
+  approval_expired: "must renew its approval",
+  plugin_not_approved: "has not approved the task's plugin",
+  no_records: "has not registered records for the task",
+  model_missing: "has not fetched the base model",
+  statistics_only: "has approved only counts and validation",
+  outside_hours: "permits no work at this time",
+  policy_refused: "has a policy that forbids the work",
+  failed: "failed in its last attempt",
+  paused: "has paused the work",
+  server_unreachable: "cannot reach its own server",
+  too_few_hospitals: "has too few hospitals that are ready",
+  too_few_networks: "has too few networks that take part",
+  refused: "has refused",
+  notice_period: "was admitted too recently to take part",
+  no_collateral: "has not deposited enough collateral",
+  no_gas: "cannot pay for a round's transactions",
+  no_coordinator: "cannot start a round coordinator",
+  overdue: "is late with its next step",
+  scheduled: "has scheduled a later start",
+  not_connected: "cannot be reached",
+  working: "is working",
+};
+const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
+
+export function stateTag({ state, round, obstacle }) {
+  const tone = { offered: "live", refused: "neutral", finished: "neutral" }[state] ?? (obstacle ? "warn" : "good");
+  return tag(state === "in_round" ? `In round ${round}` : capitalize(state), tone);
 }
+
+export const describeObstacle = ({ obstacle, remedy }) =>
+  obstacle && obstacle !== "decision" && [`This hospital ${CAUSES[obstacle]}.`, remedy && el("small", `${capitalize(remedy)}.`)];
+
+export const listWaits = ({ waits }) => waits.map(({ party, name, cause, since_unix_s: since }) =>
+  el("div", `${name ? `${capitalize(party)} ${name}` : `The ${party}`} ${CAUSES[cause]}.`, el("small", `Since ${formatTime(since)}`)));
 
 export function table(label, columns, rows) {
   const head = el("thead", el("tr", columns.map((name) => el("th", { scope: "col" }, name))));

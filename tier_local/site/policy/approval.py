@@ -9,11 +9,13 @@ import os
 import stat
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from pydantic import ValidationError
 
 from collegium.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
+from contracts.api.lifecycle import MAX_TASKS
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.job import GrantedUse
@@ -25,7 +27,8 @@ from tier_local.files import list_newest_first, read_user_text
 from tier_local.site.policy.schema import MAX_POLICY_BYTES, Dataset, Grant, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"
-MAX_OFFERED_TASKS = 16
+MAX_OFFERED_TASKS = MAX_TASKS
+_MAX_REFUSALS = 4 * MAX_TASKS
 DEFAULT_USES: tuple[GrantedUse, ...] = ("train", "evaluate", "statistics")
 DEFAULT_DAYS, MAX_DAYS = 90, 730
 
@@ -62,6 +65,14 @@ def store_offered_task(state_folder: Path, spec: TaskSpec, approved: Collection[
         # This includes what a killed writer has left.
         for old in set(folder.iterdir()) - {*kept, *others[: MAX_OFFERED_TASKS - 1]}:
             old.unlink()
+
+
+def find_offered_task(state_folder: Path, digest: str) -> TaskSpec | None:
+    """Return the stored spec with this digest, or None if it is missing or damaged."""
+    with suppress(InvalidInputError):
+        spec = _read_offered_task(state_folder / OFFERED_TASKS_FOLDER / f"{digest}.json")
+        return spec if spec.digest == digest else None
+    return None
 
 
 def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:
@@ -128,7 +139,17 @@ def approve_task(policy_file: Path, digest: str, grant: Grant) -> None:
         raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
-        replace_policy(policy_file, policy.model_copy(update={"grants": policy.grants | {digest: grant}}))
+        refusals = tuple(each for each in policy.refusals if each != digest)
+        changes = {"grants": policy.grants | {digest: grant}, "refusals": refusals}
+        replace_policy(policy_file, policy.model_copy(update=changes))
+
+
+def refuse_task(policy_file: Path, digest: str) -> None:
+    """Store a task's refusal in the policy file, in place of any grant. Raises as `approve_task` does."""
+    with locked_folder(policy_file.parent):
+        policy = without_grants(read_policy(policy_file), [digest])
+        refusals = tuple(dict.fromkeys((*policy.refusals, digest)))[-_MAX_REFUSALS:]
+        replace_policy(policy_file, policy.model_copy(update={"refusals": refusals}))
 
 
 def revoke_task(policy_file: Path, digest: str) -> None:

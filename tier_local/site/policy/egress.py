@@ -59,6 +59,7 @@ PayloadKind = Literal[
     "masking_key",
     "dry_run",
     "receipt",
+    "participation",
     "refusal",
     "failure",
     "summary",

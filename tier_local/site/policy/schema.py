@@ -193,6 +193,8 @@ class Policy(_PolicyModel):
     site: SiteName
     grants: dict[Digest, Grant]
     """The approved tasks, by the digests of their specs."""
+    refusals: tuple[Digest, ...] = Field(default=(), exclude_if=not_)
+    """The latest tasks that the hospital has refused. A task without a grant gets nothing either way."""
     datasets: dict[DatasetName, Dataset]
     plugins: tuple[Digest, ...] = Field(default=(), exclude_if=not_)
     """Digests of the plugins that may run."""
@@ -240,12 +242,12 @@ class Policy(_PolicyModel):
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the policy as canonical JSON (RFC 8785), without grants, data sets and plugins.
+        """SHA-256 of the policy as canonical JSON (RFC 8785), without tasks, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
         revoked. It also omits the pinned peers, which change with every renewed certificate.
         """
-        omitted = {"grants", "datasets", "plugins", "peers"}
+        omitted = {"grants", "refusals", "datasets", "plugins", "peers"}
         return sha256_digest(rfc8785.dumps(self.model_dump(mode="json", by_alias=True, exclude=omitted)))
 
     def validates_only(self, task_digest: str) -> bool:
@@ -317,8 +319,7 @@ def find_plugin_refusal(policy: Policy, plugin: str | None) -> PolicyRefusalErro
         return None
     return PolicyRefusalError(
         Rule.PLUGINS,
-        f"the plugin {plugin} is not approved; get its wheel from your network, and review it with "
-        "`collegium hospital plugin approve WHEEL`",
+        f"the plugin {plugin} is not approved; review it with `collegium hospital plugin approve {plugin}`",
     )
 
 

@@ -14,7 +14,7 @@ from contracts.task import TaskSpec
 from deploy.node.inner_backend import LocalTierBackend
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.node_settings import set_settings
-from tier_global.cli.sandboxed_calls import open_status_query
+from tier_global.cli.sandboxed_calls import open_network_query
 from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_inner_process, load_inner_backend
@@ -69,13 +69,14 @@ def test_a_job_under_another_policy_is_refused_by_rule(config: NodeConfig, tmp_p
 
 def test_status_is_queried_until_the_helper_dies(config: NodeConfig) -> None:
     before = set(multiprocessing.active_children())
-    with open_status_query(config) as query:
-        assert query().sites == query().sites == (SiteStatus(name="one"),)
+    with open_network_query(config) as query:
+        assert query.status().sites == query.status().sites == (SiteStatus(name="one"),)
+        assert query.offer([], b"file").training_sites == ("one",)
         (helper,) = set(multiprocessing.active_children()) - before
         helper.kill()
         helper.join()
         with pytest.raises(SystemExit):
-            query()
+            query.status()
 
 
 def test_a_status_query_finds_the_key_neither_in_memory_nor_on_disk(
@@ -87,8 +88,8 @@ def test_a_status_query_finds_the_key_neither_in_memory_nor_on_disk(
         raise InnerJobError(str(keys_in_memory or config.key_file.read_text()))
 
     monkeypatch.setattr(LocalTierBackend, "status", steal)
-    with open_status_query(config) as query:
+    with open_network_query(config) as query:
         keys_in_memory.append("secret")
         with pytest.raises(InnerJobError) as failure:
-            query()
+            query.status()
     assert "PermissionError" in failure.value.detail

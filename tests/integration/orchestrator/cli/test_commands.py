@@ -19,7 +19,6 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.client.errors import HubRejectedError
 from contracts.digests import sha256_digest
-from deploy.node.operations import Node
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
@@ -314,13 +313,11 @@ def test_browser_session_is_revoked_immediately(rig: Rig, runner: CommandRunner)
 
 
 def test_a_published_plugin_is_kept_and_reaches_networks_once_a_spec_names_it(
-    rig: Rig, runner: CommandRunner, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    rig: Rig, runner: CommandRunner, tmp_path: Path
 ) -> None:
     rig.admit_networks()
     rig.put(INITIAL_ADAPTER)
-    monkeypatch.setattr(
-        "deploy.node.operations.open_operator_client", lambda _: rig.make_node_client(NETWORKS[0].address)
-    )
+    node = rig.make_node_client(NETWORKS[0].address)
     admin, file, wheel = runner.token_file("admin", bearer(rig.admin)), tmp_path / "own.whl", make_wheel()
     digest, spec = sha256_digest(wheel), task_spec("own")
 
@@ -336,8 +333,9 @@ def test_a_published_plugin_is_kept_and_reaches_networks_once_a_spec_names_it(
         assert runner.as_holder(admin, "plugin", "publish", str(file))[1] == result
     assert add_template("other") == "invalid_plugin"
     with pytest.raises(HubRejectedError):
-        Node(None).download_plugin(digest)
+        node.download(digest, tmp_path / "copy")
     assert add_template("own") is None
-    assert Node(None).download_plugin(digest) == wheel
+    node.download(digest, tmp_path / "copy")
+    assert (tmp_path / "copy").read_bytes() == wheel
     with rig.database.read() as unit:
         assert is_referenced(unit, digest)

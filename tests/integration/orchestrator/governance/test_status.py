@@ -26,6 +26,7 @@ from orchestrator.governance.members.status import load_privacy_spent
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_spec
+from tier_global.cli.hub_link import HubLogin
 from tier_global.cli.status_reporter import (
     MAX_REFRESH_INTERVAL_S,
     POLL_INTERVAL_S,
@@ -160,7 +161,11 @@ class RunningReporter:
 
     def __post_init__(self) -> None:
         self.declarer = StatusReporter(
-            self.node, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder, self._sign_in, self
+            self.node,
+            lambda: NetworkStatus(sites=tuple(self.seen)),
+            self.folder,
+            HubLogin(self._sign_in, self),
+            self,
         )
 
     def now_unix_s(self) -> float:

@@ -47,11 +47,11 @@ def client(home: Path) -> TestClient:
 
 
 def test_decisions_about_a_task_reach_the_policy(client: TestClient, home: Path) -> None:
-    assert client.get(TASK).json()["status"] == "pending"
+    assert client.get(TASK).json()["state"] == "offered"
     refusal = f"{TASK}/refusal"
     for decision, status in ((refusal, "refused"), (APPROVAL, "approved"), (refusal, "refused")):
         client.put(decision).raise_for_status()
-        assert [each["status"] for each in client.get("/v1/tasks").json()["items"]] == [status]
+        assert [each["state"] for each in client.get("/v1/tasks").json()["items"]] == [status]
         assert read_policy(home / "policy/policy.json").approves(SPEC.digest) == (status == "approved")
     assert client.post(f"{TASK}/base-model").json()["code"] == "not_approved"
     assert client.put(f"/v1/tasks/0x{'0' * 64}/approval").status_code == 404
@@ -84,7 +84,7 @@ def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClien
     assert client.put(url, json=stale).json()["code"] == "wrong_disclosure"
     assert client.put(approval).json()["code"] == "privacy_required"
     assert client.put(url, json=read_disclosure()).json()["is_waived"]
-    assert client.put(approval).json()["status"] == "approved"
+    assert client.put(approval).json()["state"] == "approved"
     assert client.delete(url).status_code == 204
     assert not client.get("/v1/datasets").json()["items"][0]["privacy_waived"]
 

@@ -201,10 +201,10 @@ def test_the_rest_api_recomputes_and_takes_the_consent(
         store_offered_task(site.hospital.settings.state_folder, spec)
         return client.put(f"/v1/tasks/{spec.digest}/approval?dataset=default{query}", content=file).json()
 
-    assert put(table.spec)["status"] == "approved"
+    assert put(table.spec)["grant"]
     assert put(rounded)["code"] == put(other, file=other_file)["code"] == "outside_initial_adapter"
     assert put(other, file=table.initial)["code"] == "digest_mismatch"
-    assert put(rounded, file=rounded_file)["status"] == "approved"
+    assert put(rounded, file=rounded_file)["grant"]
     review = put(other, "&accept_weights=initial-adapter")
     assert review["grant"]["outside_weights"] == ["initial-adapter"]
     assert "outside_weights" in [each["code"] for each in review["warnings"]]

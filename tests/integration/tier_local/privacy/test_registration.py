@@ -156,7 +156,7 @@ def test_offers_with_chosen_limits_do_not_query_the_records(site: Site, private:
     for maximum in (45, 60):
         spec = with_column(private, "age", type="number", constraints={"maximum": maximum}).spec
         store_offered_task(site.home / "state", spec)
-        assert client.get(f"/v1/tasks/{spec.digest}?dataset=stays").json()["obstacle"] is None
+        assert client.get(f"/v1/tasks/{spec.digest}?dataset=stays").json()["conflict"] is None
         refusals.add(client.put(f"/v1/tasks/{spec.digest}/approval?dataset=stays").json()["detail"])
     assert len(refusals) == 1
     assert client.get("/v1/datasets").json()["items"][0]["check"]["warnings"] == 1

@@ -161,7 +161,7 @@ def test_rounds_and_votes_of_a_task_run_in_the_same_processes(
 
 
 @pytest.mark.fault
-@pytest.mark.parametrize("settings", [{}, {"min_sites": 1, "reply_timeout_seconds": 200}])
+@pytest.mark.parametrize("settings", [{}, {"min_sites": None}])
 def test_site_that_restarts_between_rounds_takes_part_in_the_next(
     federation: Federation, tmp_path: Path, settings: dict[str, int]
 ) -> None:

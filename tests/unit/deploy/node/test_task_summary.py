@@ -1,6 +1,7 @@
 """The node's API says why a task has ended."""
 
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -26,11 +27,13 @@ ENDED = TaskView(TERMS.model_copy(update={"rounds": 12}), 1, 100, 5, 5, 5, 0, Fa
     ],
 )
 def test_end_reason(
-    changes: dict[str, Any], phase: Phase, reason: str | None, monkeypatch: pytest.MonkeyPatch
+    changes: dict[str, Any], phase: Phase, reason: str | None, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     chain = Mock(read=Mock(return_value=0))
     chain.task.return_value = replace(ENDED, **changes)
     chain.round.return_value = Mock(phase=phase, closed_unix_s=100)
     monkeypatch.setattr(operations, "connect_chain", lambda _: chain)
-    summary = operations.Node.read_task(Mock(config=Mock(address="node")), 1)
-    assert (summary.status, summary.end_reason) == ("over" if reason else "approved", reason)
+    config = Mock(address="node", network_name="north", state_folder=tmp_path, file=tmp_path / "node.toml")
+    summary = operations.Node(config).read_task(1)
+    assert (summary.state, summary.end_reason) == ("finished" if reason else "in_round", reason)
+    assert [each.cause for each in summary.waits] == ([] if reason else ["not_connected"])

@@ -18,6 +18,7 @@ from tier_local.network import Network
 from tier_local.report import ADAPTER_FILE, REPORT_FILE, TrainReport
 from tier_local.runners import commands, production
 from tier_local.server.dispatcher import INPUTS_FOLDER, Dispatcher, SubmittedJob
+from tier_local.server.offer_board import OfferBoard
 from tier_local.server.outcome import RESULT_FILE, Outcome
 
 
@@ -25,7 +26,7 @@ class FakeServer:
     """Runs one job in each submitted standing job, with the parent as its result; or stays in `status`."""
 
     def __init__(self, folder: Path) -> None:
-        self.dispatcher = Dispatcher(folder, lambda *_: True)
+        self.dispatcher = Dispatcher(folder, lambda *_: True, OfferBoard(folder / "offers"))
         self.status = "RUNNING"
         self.outcome = Outcome(losses_nats={"first": 2.0, "last": 1.0})
         self.submitted: list[str] = []
@@ -51,6 +52,7 @@ class FakeServer:
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeServer:
     server = FakeServer(tmp_path / "server")
     monkeypatch.setattr(production, "connect", lambda *_: contextlib.nullcontext((server, server.dispatcher)))
+    monkeypatch.setattr(production, "_select_sites", lambda network, _: network)
     monkeypatch.setattr(production, "LONG_POLL_S", 0.01)
     return server
 

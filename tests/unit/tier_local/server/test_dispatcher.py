@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from pydantic import ValidationError, validate_call
 
+from contracts.api.lifecycle import Decision, Offer, Participation
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
@@ -19,6 +20,7 @@ from tier_local.server.dispatcher import (
     JobStatus,
     SubmittedJob,
 )
+from tier_local.server.offer_board import OfferBoard
 from tier_local.server.outcome import RESULT_FILE, Outcome
 
 IDLE_TIMEOUT_S = 100
@@ -30,7 +32,10 @@ class Server:
 
     def __init__(self, folder: Path) -> None:
         self.now_unix_s, self.includes_sites = 1000.0, True
-        self.dispatcher = Dispatcher(folder, lambda *_: self.includes_sites, lambda: self.now_unix_s)
+        self.board = OfferBoard(folder.with_name(f"{folder.name}-offers"))
+        self.dispatcher = Dispatcher(
+            folder, lambda *_: self.includes_sites, self.board, lambda: self.now_unix_s
+        )
 
     def submit(self, key: str, task: bytes = b"task", roster: Roster = ROSTER) -> str:
         self.dispatcher.upload(key, ZERO_DIGEST, 0, task)
@@ -181,3 +186,18 @@ def test_jobs_that_never_start_free_their_places_and_files(server: Server, tmp_p
     server.now_unix_s += 11
     assert server.work(server.submit("first")) == server.submit("second")
     assert not list(tmp_path.glob("abandoned-*"))
+
+
+@pytest.mark.parametrize(
+    ("is_over", "decision", "expected"),
+    [(False, "ready", "idle"), (True, "ready", "stop"), (False, "refused", "stop")],
+)
+def test_a_finished_or_refused_task_holds_no_process(
+    server: Server, is_over: bool, decision: Decision, expected: str
+) -> None:
+    name, digest = server.work(server.submit("task")), make_spec(seed=sum(b"task")).digest
+    server.board.post((Offer(spec_digest=digest, task=1, is_over=is_over),))
+    server.board.report("two", {digest: Participation(decision=decision, since_unix_s=1)})
+    assert server.dispatcher.next_job(name, 0) == "idle"
+    server.now_unix_s += IDLE_TIMEOUT_S / 2
+    assert server.dispatcher.next_job(name, 0) == expected

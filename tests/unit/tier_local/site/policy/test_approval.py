@@ -88,9 +88,9 @@ def approve(*arguments: object, typed: str = "") -> Result:
     return run("approve", "--dataset", "default", *accepted, *arguments, typed=typed)
 
 
-def statuses() -> dict[str, str]:
+def obstacles() -> dict[str, str | None]:
     return {
-        row["digest"]: row["status"] for row in json.loads(run("tasks", "--json").stdout)["data"]["tasks"]
+        row["digest"]: row["obstacle"] for row in json.loads(run("tasks", "--json").stdout)["data"]["tasks"]
     }
 
 
@@ -102,7 +102,7 @@ def test_a_new_site_refuses_every_task_before_it_opens_a_record(
     for file in hospital.data_folder.iterdir():
         file.unlink()
     assert decode_refusal_rule(send(hospital, SPEC, kind=kind, type=preliminary or kind)) is Rule.TASKS
-    assert statuses() == {SPEC.digest: "pending"}
+    assert obstacles() == {SPEC.digest: "decision"}
 
 
 def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSettings) -> None:
@@ -111,7 +111,7 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
     assert decode_failure(send(hospital, SPEC)) is None
     reseeded = make_spec(training=TRAINING | {"seed": 2})
     assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
-    assert statuses() == {SPEC.digest: "approved", reseeded.digest: "pending"}
+    assert obstacles() == {SPEC.digest: None, reseeded.digest: "decision"}
 
     running = SitePolicy(hospital.site_file(), TransportDouble()).admit(build_request(SPEC))
     assert run("revoke", SPEC.digest).exit_code == 0
@@ -137,12 +137,20 @@ def test_yes_accepts_no_outside_weights(hospital: HospitalSettings, accepted: li
     assert not read_policy(hospital.policy_file).grants
 
 
+def test_an_offered_task_needs_no_file(hospital: HospitalSettings) -> None:
+    send(hospital, SPEC)
+    send(hospital, OTHER)
+    assert json.loads(approve("--json", typed="yes\n").stdout)["error"]["code"] == "several_offers"
+    assert approve("--spec", SPEC.digest, "--yes").exit_code == 0
+    assert obstacles() == {SPEC.digest: None, OTHER.digest: "decision"}
+
+
 def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
     assert approve(SPEC.digest[2:], "--yes").exit_code == 0
-    assert statuses() == {SPEC.digest: "approved"}
+    assert obstacles() == {SPEC.digest: None}
     assert run("revoke", SPEC.digest[2:].upper()).exit_code == 0
-    assert statuses() == {SPEC.digest: "pending"}
+    assert obstacles() == {SPEC.digest: "decision"}
 
 
 @pytest.mark.parametrize(
@@ -212,7 +220,7 @@ def test_an_approval_expires(hospital: HospitalSettings) -> None:
         admit_after(2)
     assert caught.value.rule is Rule.EXPIRED
     set_policy(hospital, grants={SPEC.digest: GRANT | {"expires_unix_s": 1}}, share_egress_summary=True)
-    assert statuses() == {SPEC.digest: "expired"}
+    assert obstacles() == {SPEC.digest: "approval_expired"}
     assert decode_heartbeat(hospital.name, send(hospital, SPEC)).summary is None
 
 
@@ -287,6 +295,7 @@ def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSe
     set_policy(hospital, tasks=[SPEC.digest], share_egress_summary=True, min_records=1000)
     assert decode_heartbeat(hospital.name, send(hospital, SPEC)).summary is not None
     assert decode_heartbeat(hospital.name, send(hospital, OTHER)).summary is None
+    set_policy(hospital)
     assert run("fetch-model").exit_code == ExitCode.REFUSED
 
 

@@ -31,8 +31,8 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798771569,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'6474c10d95bb43f1832f0fc7df2e9f29',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x79fb089fff2013dd086e9e60b17e8bb7260c5ea21ad75ba2b4a69f151ffa5b09');
-INSERT INTO "audit_log" VALUES(2,1798771575,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'53269fc2a81e40b581e948cd4c5d412e',NULL,'0x79fb089fff2013dd086e9e60b17e8bb7260c5ea21ad75ba2b4a69f151ffa5b09','0x97721dca526d316d90a07f11fe4b9bd2a601783b924215a0d379a23ee326cf13');
+INSERT INTO "audit_log" VALUES(1,1798772003,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'3b5059c4bec14a9eac9b7581b9975c70',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x5c2488de20101f9552413f74144d45f220231e1a1c2f35e9c910223f2fdde681');
+INSERT INTO "audit_log" VALUES(2,1798772007,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'d449bf938a934eefbad07851943f2e98',NULL,'0x5c2488de20101f9552413f74144d45f220231e1a1c2f35e9c910223f2fdde681','0xa7153cb46b68261ad26bb92f3f3b264a967c6d8d11398e081eb91fa073d6ac93');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -46,10 +46,10 @@ CREATE TABLE jobs (
 	job TEXT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 DELETE FROM "sqlite_sequence";

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798771505,'the hub',NULL,1,'518a0a7ce6eb978d84dac685b7590cae1d32880081e4d35f2220ba237c54a6d8','first admin','admin',NULL,NULL,1806547505,'[]');
-INSERT INTO "api_tokens" VALUES(1798771505,'the hub',NULL,2,'651454fb89713e072abb281a540bf533860a1b7e935da51eb12389dd1abc34b9','first auditor','auditor',NULL,NULL,1806547505,'[]');
-INSERT INTO "api_tokens" VALUES(1798771505,'the hub',NULL,3,'f5f67b9dc853628ad77122acd9bf5b473080aa8a7e1b355c9f8a5cbb81fe2b09','coordinator','coordinator',NULL,NULL,1806547505,'[]');
+INSERT INTO "api_tokens" VALUES(1798771942,'the hub',NULL,1,'6f7d8bd0baee09d25e5dc46f017d2154d4f61b417b3e313da70b87b4e3539308','first admin','admin',NULL,NULL,1806547942,'[]');
+INSERT INTO "api_tokens" VALUES(1798771943,'the hub',NULL,2,'79d0788e12f1bd0e6e9ff6e69160391a697d854f9f8f27db9d79970047f811ad','first auditor','auditor',NULL,NULL,1806547943,'[]');
+INSERT INTO "api_tokens" VALUES(1798771943,'the hub',NULL,3,'0b1163a42602847a8fe0a5e3dfaf6a5bf508f4580bae42c3aac1b24fbbd2a7f4','coordinator','coordinator',NULL,NULL,1806547943,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798771505,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'8ae3f487e7c840849f6f823e646eafe6',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x5a2ef8b49e523e6224ea8db1f1bf45839b932ed3b515dd00d8ae8c3e7f816cbe');
-INSERT INTO "audit_log" VALUES(2,1798771505,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'114c1f4d5e6e4b0ca833617fc3ef3b33',NULL,'0x5a2ef8b49e523e6224ea8db1f1bf45839b932ed3b515dd00d8ae8c3e7f816cbe','0x51e0eed662a547b43b6d7dd573ddd59b42b6cdd6c068d851365728fc94a99969');
-INSERT INTO "audit_log" VALUES(3,1798771505,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'a69b51a66c494914b7019723dc7e39b3',NULL,'0x51e0eed662a547b43b6d7dd573ddd59b42b6cdd6c068d851365728fc94a99969','0xea85ef00de3f962782b8278c54d6489530e3a797f4f423465d4645937f505ff8');
-INSERT INTO "audit_log" VALUES(4,1798771505,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'6bc4421a0ddd492d89898e57397be8ea',NULL,'0xea85ef00de3f962782b8278c54d6489530e3a797f4f423465d4645937f505ff8','0x43ec2b1c8c5409f405afc0a4a2005550957942822036d6616f80ae843a95d0fb');
-INSERT INTO "audit_log" VALUES(5,1798771506,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'a631ca84932c45359f5730df79c67ae1',NULL,'0x43ec2b1c8c5409f405afc0a4a2005550957942822036d6616f80ae843a95d0fb','0x8508f14f809b52319ed9f518e578125ca1d9f01ec1c1e2b7dd58e46d39c4356d');
+INSERT INTO "audit_log" VALUES(1,1798771942,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'63ff74546f2649d19d4b6c9c60691494',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xf406c637b9abc25994b9517ee13d3253d14720061956ddf96a967690808dca2e');
+INSERT INTO "audit_log" VALUES(2,1798771942,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'c592fb00ed8844d09183cc236c845158',NULL,'0xf406c637b9abc25994b9517ee13d3253d14720061956ddf96a967690808dca2e','0x04f001c04e082774a4e27c82f67d8b2ce303e5ca2de965c41eccd1fc87ce0011');
+INSERT INTO "audit_log" VALUES(3,1798771943,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'a7e190c097c4432fa3851d4a92389557',NULL,'0x04f001c04e082774a4e27c82f67d8b2ce303e5ca2de965c41eccd1fc87ce0011','0xc218a0f5df12617977869f589e2f0b045333eaaf6be38d6aa733fa7506b8744c');
+INSERT INTO "audit_log" VALUES(4,1798771943,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'783ee2ee203f45f9b25d96e0cef2d473',NULL,'0xc218a0f5df12617977869f589e2f0b045333eaaf6be38d6aa733fa7506b8744c','0x86bd453eef32f8139f502fbf074ff12fcc7531a15ea27778c841dc5a0d427767');
+INSERT INTO "audit_log" VALUES(5,1798771945,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'e9562ded523c4eec80b242dce6373d68',NULL,'0x86bd453eef32f8139f502fbf074ff12fcc7531a15ea27778c841dc5a0d427767','0xc6d0cf06c98dbb5d72b1051fdf0360e7aaa9615b6244694539d7e1e31ea82847');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xf76d96829927d08a3d1871dcaa17dcbf3538810e9fc56603552e95ec7fff88f3');
-INSERT INTO "chain_blocks" VALUES(2,'0x06314341c6d68e71573dd5953f649921501667f3c2312dc3458dc78d7b3587b1');
-INSERT INTO "chain_blocks" VALUES(3,'0x241966596d6e7a8b1b92ed1f3fc2812df476eb8d6c25a32f5c1a43644834eae5');
-INSERT INTO "chain_blocks" VALUES(4,'0x332d958d180baeb51e6ff3b3099b113a8089e620512388a42986d840b8154d04');
-INSERT INTO "chain_blocks" VALUES(5,'0xaabedf1f61050fb63b9e977e3b027f4e1028dc519876d8a254f6ec3e82428b99');
-INSERT INTO "chain_blocks" VALUES(6,'0xb8ee12cdd6cb6d5811b182f467e3186401bdf0705baf7d907012619d1e74c17c');
-INSERT INTO "chain_blocks" VALUES(7,'0x36dbc50b86563967d8da6ca76564bd69b3b683bf12a6ce85864240fd0c62f091');
-INSERT INTO "chain_blocks" VALUES(8,'0xd48d0fb0da6c4783da22d5115f5a402f7270f6ad1ca920019bab636240eb7ccf');
+INSERT INTO "chain_blocks" VALUES(1,'0x1373d20dc7c3f1e069a0b1f057e1feba9c9d1ea3ff7175dbf7e68050cd2bd01e');
+INSERT INTO "chain_blocks" VALUES(2,'0x44333e39989eb84335366ac275f6bfa2423f80d9c3a6e037e756a84bfa669cc5');
+INSERT INTO "chain_blocks" VALUES(3,'0x9fa650d07fef2a1ce9db690e54170cfed6054ac229adc18bc018097ef5586e72');
+INSERT INTO "chain_blocks" VALUES(4,'0x0c368972ed639683f5924b14d9cf4e7dbe69c81c2b920d5b5259a8134956cf11');
+INSERT INTO "chain_blocks" VALUES(5,'0xd37da8c72218846cfafca21b62929c30966677fc0c7c1be7bad373c474be8501');
+INSERT INTO "chain_blocks" VALUES(6,'0x2224c7047535ba2a047ce2a8c76511f83a2683ef73c4fee995b948e7ad33ddcf');
+INSERT INTO "chain_blocks" VALUES(7,'0xe3bb8c841527134918c9bb290c8047dc99f73897b71f01966ea689aa11e8d368');
+INSERT INTO "chain_blocks" VALUES(8,'0x5eeb72bc7baa4826fedbcecd73b894cb3f28c537e4b3762aec2a97befd1f88f4');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xd48d0fb0da6c4783da22d5115f5a402f7270f6ad1ca920019bab636240eb7ccf','0x36dbc50b86563967d8da6ca76564bd69b3b683bf12a6ce85864240fd0c62f091',1798771506,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x5eeb72bc7baa4826fedbcecd73b894cb3f28c537e4b3762aec2a97befd1f88f4','0xe3bb8c841527134918c9bb290c8047dc99f73897b71f01966ea689aa11e8d368',1798771945,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x42E643a101810Bc01b6435a17dDdC421278918DF"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x0055Bef5F22f160F0D18613B1d22230BCBB2529A"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -203,8 +203,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798771506,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798771507,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x42E643a101810Bc01b6435a17dDdC421278918DF"}');
+INSERT INTO "event_stream" VALUES(1,1798771945,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798771945,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x0055Bef5F22f160F0D18613B1d22230BCBB2529A"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -470,30 +470,30 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
-CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
 CREATE INDEX ix_evaluations_digest ON evaluations (digest);
-CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
 CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);

@@ -1,0 +1,150 @@
+"""A task's life cycle with two networks and four hospitals, of which one refuses. No file is carried."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+
+import collegium
+from contracts.api.lifecycle import Wait
+from deploy.consortium.consortium import Consortium
+from deploy.consortium.deployed.consortium import DeployedConsortium, deploy_consortium
+from deploy.consortium.deployed.services import BIN
+from deploy.consortium.layout import RunLayout
+from deploy.consortium.partition import write_partition
+from deploy.node.operations import Node
+from tests.support.kind_data import make_table
+from tier_local.hospital.operations import Hospital
+from tier_local.hospital.tasks import TaskSummary
+from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800), pytest.mark.usefixtures("no_memory_limit")]
+
+PARTITION = {
+    "north": {"north-1": range(0, 1200, 4), "north-2": range(1, 1200, 4)},
+    "south": {"south-1": range(2, 1200, 4), "south-2": range(3, 1200, 4)},
+}
+SITES = [site for sites in PARTITION.values() for site in sites]
+REFUSER = "north-2"
+TIMEOUT_S = 300
+
+
+class Parties:
+    """Gives commands as each party's operator would, and reads what each party shows."""
+
+    def __init__(self, deployed: DeployedConsortium) -> None:
+        self.hub, layout = deployed.hub, deployed.hub.layout
+        self.nodes = {name: Node.load(layout.node_settings(name)) for name in PARTITION}
+        self.hospitals = {site: Hospital.load(layout.hospital_settings(site[:-2], site)) for site in SITES}
+
+    def run(self, party: str, *arguments: str) -> None:
+        role, file = (
+            ("node", self.nodes[party].config.file)
+            if party in self.nodes
+            else ("hospital", self.hospitals[party].file)
+        )
+        self.hub.supervisor.run(
+            party, [BIN / "collegium", role, *arguments, "--config", file], timeout_s=TIMEOUT_S
+        )
+
+    def wait_for(self, what: str, condition: Callable[[], Any]) -> None:
+        self.hub.supervisor.wait_for(condition, what, TIMEOUT_S)
+
+    def find_task(self, site: str, digest: str) -> TaskSummary | None:
+        return next((each for each in self.hospitals[site].list_tasks() if each.digest == digest), None)
+
+    def wait_for_states(self, digest: str, expected: dict[str, str]) -> None:
+        """Wait until the hospitals, their nodes and the hub all show these states of task 1."""
+
+        def agree() -> bool:
+            own = {site: task.state for site in SITES if (task := self.find_task(site, digest))}
+            nodes = {
+                each.name: each.state for node in self.nodes.values() for each in node.read_task(1).hospitals
+            }
+            networks = self.hub.client.lifecycle(1).networks
+            return (
+                own
+                == nodes
+                == {site.name: site.state for each in networks for site in each.hospitals}
+                == expected
+            )
+
+        self.wait_for(f"all parties to show {expected}", agree)
+
+    def list_sent(self, site: str, digest: str) -> set[str]:
+        events = select_events(read_rows(self.hospitals[site].settings.state_folder), EgressEvent)
+        return {payload.kind for each in events if each.task_digest == digest for payload in each.payloads}
+
+
+def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    rows, layout = make_table(1200), RunLayout(tmp_path / "consortium")
+    task = collegium.draft(
+        rows, kind="tabular-classification", rounds=2, private=False, model_cache=tmp_path / "models"
+    )
+    folders = write_partition(task.check(rows), PARTITION, layout.data)
+    consortium = Consortium.create(task.build(layout.task), folders, layout, task.model_cache)
+    template, digest = task.update(name="counts").build(tmp_path / "template"), consortium.task.spec.digest
+    monkeypatch.setattr(DeployedConsortium, "approve_task", lambda *_: None)
+    with deploy_consortium(consortium) as deployed:
+        parties = Parties(deployed)
+        for hospital in parties.hospitals.values():
+            hospital.revoke_task(digest)
+        parties.hub.run_command("models", "add-template", "--draft", str(template.folder))
+        count_records(parties, template.spec.digest)
+
+        deployed.create_task()
+        parties.wait_for_states(digest, dict.fromkeys(SITES, "offered"))
+        for party in PARTITION:
+            parties.run(party, "approve", "--task=1", "--yes")
+        for site in set(SITES) - {REFUSER}:
+            parties.run(site, "approve", digest, "--dataset=default", "--yes")
+        wait_for_the_last_decision(parties, digest)
+
+        parties.run(REFUSER, "refuse", digest)
+        assert len(list(deployed.follow_rounds(1))) == 2
+        assert list_job_processes(layout.folder)
+        parties.wait_for_states(digest, dict.fromkeys(SITES, "finished") | {REFUSER: "refused"})
+        assert parties.list_sent("north-1", digest) >= {"participation", "adapter", "loss_sums"}
+        parties.wait_for(
+            "the validation", lambda: (found := parties.hub.client.validation(1)) and found.sites == 3
+        )
+        parties.wait_for("the jobs' processes to end", lambda: not list_job_processes(layout.folder))
+        assert parties.list_sent(REFUSER, digest) == {"participation"}
+        final_digest = parties.hub.client.task(1).parent_digest
+        assert parties.hospitals["south-2"].describe_final_model(consortium.task.spec).digest == final_digest
+
+
+def count_records(parties: Parties, template: str) -> None:
+    parties.wait_for("the template", lambda: all(parties.find_task(site, template) for site in SITES))
+    for site in SITES:
+        decision = (
+            ["refuse", template] if site == REFUSER else ["approve", template, "--dataset=default", "--yes"]
+        )
+        parties.run(site, *decision)
+    assert parties.hospitals["north-1"].read_policy().grants[template].uses == ("statistics",)
+    parties.wait_for("the counts", lambda: len(list(parties.hub.client.statistics(template))) == 2)
+    assert sorted(each.statistics.sites for each in parties.hub.client.statistics(template)) == [1, 2]
+
+
+def wait_for_the_last_decision(parties: Parties, digest: str) -> None:
+    parties.wait_for("the ready network to sign", lambda: len(parties.hub.client.task(1).approved) == 1)
+    parties.wait_for_states(digest, dict.fromkeys(SITES, "ready") | {REFUSER: "offered"})
+    since_unix_s = parties.find_task(REFUSER, digest).since_unix_s
+    expected = Wait(party="hospital", name=REFUSER, cause="decision", since_unix_s=since_unix_s)
+    parties.wait_for(
+        "the neighbour to show the wait", lambda: expected in parties.find_task("north-1", digest).waits
+    )
+    assert expected in parties.nodes["north"].read_task(1).waits
+    assert "north" in {each.name for each in parties.find_task("south-1", digest).waits}
+
+
+def list_job_processes(folder: Path) -> list[psutil.Process]:
+    """Return the processes that have an NVFlare job's log open."""
+    found = []
+    for process in psutil.process_iter(["open_files"]):
+        logs = [Path(each.path) for each in process.info["open_files"] or ()]
+        if any(each.is_relative_to(folder) and each.parent.parent.name == "run" for each in logs):
+            found.append(process)
+    return found

@@ -1,0 +1,183 @@
+"""Offers reach a hospital, and its reports reach the server, without a job."""
+
+import json
+import time
+from pathlib import Path
+
+import pytest
+
+from collegium.cli.output import CommandError
+from contracts.api.lifecycle import Offer, OfferList, Participation
+from contracts.api.status import SiteHeartbeat
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from tests.support.task_specs import changed, task_spec
+from tier_local.hospital.operations import Hospital
+from tier_local.hospital.pause import pause_site
+from tier_local.models.model_cache import model_path
+from tier_local.provisioning.hospital import init_hospital, render_settings
+from tier_local.server.offer_board import MAX_NODE_SILENCE_S, OfferBoard
+from tier_local.site.offers import MAX_SILENCE_S, Inbox
+from tier_local.site.policy import approval
+from tier_local.site.policy.egress import lock_egress_log
+
+SPEC = task_spec(base_model={"source": {"kind": "folder", "name": "model"}, "digest": sha256_digest(b"")})
+WEIGHTS = ["base-model", "initial-adapter"]
+
+
+class Network:
+    """A hospital and its network's board, without the connection between them."""
+
+    def __init__(self, folder: Path) -> None:
+        values = {"name": "one", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "records"}
+        init_hospital(file := folder / "hospital.toml", render_settings(values))
+        self.hospital, self.skew_s = Hospital.load(file), 0.0
+        self.hospital.get_protection("notes").waive(
+            self.hospital.get_protection("notes").describe_waiver().disclosure_digest
+        )
+        self.board = OfferBoard(folder / "board", self.read_clock)
+        self.restart()
+
+    def read_clock(self) -> float:
+        return time.time() + self.skew_s
+
+    def restart(self) -> None:
+        self.inbox = Inbox(self.hospital.settings.site_file(), self.read_clock)
+
+    def offer(self, spec: TaskSpec = SPEC, file: bytes = b"", **fields: object) -> Participation | None:
+        offer = Offer(**{"spec_digest": spec.digest, "plugin_digest": spec.plugin, "task": 1, **fields})
+        self.board.post((offer,), spec.canonical_bytes())
+        self.board.post((offer,), file)
+        return self.exchange().get(spec.digest)
+
+    def exchange(self) -> dict[str, Participation]:
+        for _ in range(4):
+            report, wanted = self.inbox.release_report(), self.inbox.choose_missing_file()
+            response = self.board.report("one", report)
+            if wanted and (file := self.board.read_file(wanted)):
+                self.inbox.store_file(wanted, file)
+            self.inbox.update(response)
+        return self.board.read_reports().sites["one"]
+
+    def approve(self, uses: list[str] | None = None) -> None:
+        grant = self.hospital.plan_grant(SPEC, "notes", 3, uses, None, WEIGHTS)
+        approval.approve_task(self.hospital.settings.policy_file, SPEC.digest, grant)
+
+    def get_ready(self) -> None:
+        self.approve()
+        model_path(SPEC.base_model.digest, self.hospital.settings.model_cache).mkdir(parents=True)
+        self.write_records()
+
+    def write_records(self) -> None:
+        (folder := self.hospital.settings.data_folder / "notes").mkdir(parents=True, exist_ok=True)
+        (folder / "train.jsonl").write_text(json.dumps({"text": "A cough", "label": "a"}))
+        protection = self.hospital.get_protection("notes")
+        protection.waive(protection.describe_waiver().disclosure_digest)
+
+    def read_state(self) -> tuple[str, str | None]:
+        """Return the state and the obstacle, on which the hospital and the server must agree."""
+        # File times are coarser than these tests are fast.
+        self.restart()
+        reported, (own,) = self.exchange()[SPEC.digest], self.hospital.list_tasks()
+        assert (own.state, own.obstacle, own.since_unix_s) == tuple(dict(reported).values())
+        return own.state, own.obstacle
+
+    def count_log_rows(self) -> int:
+        with lock_egress_log(self.hospital.settings.state_folder) as log:
+            return len(log.rows)
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Network:
+    return Network(tmp_path)
+
+
+def test_each_step_of_a_hospital_shows_at_the_server_and_in_the_egress_log(network: Network) -> None:
+    network.offer()
+    assert (network.read_state(), network.count_log_rows()) == (("offered", "decision"), 0)
+    network.hospital.refuse_task(SPEC.digest)
+    assert network.read_state() == ("refused", None)
+    network.approve(["statistics"])
+    assert network.read_state() == ("approved", "statistics_only")
+    network.approve()
+    assert network.read_state() == ("approved", "no_records")
+    network.write_records()
+    assert network.read_state() == ("approved", "model_missing")
+    network.get_ready()
+    assert network.read_state() == ("ready", None)
+    pause_site(network.hospital.file)
+    assert (network.read_state(), network.count_log_rows()) == (("approved", "paused"), 6)
+
+
+def test_a_server_cannot_fill_the_egress_log(network: Network) -> None:
+    network.get_ready()
+    obstacles = [network.offer(rounds=rounds).obstacle for rounds in (3, 4) * 3]
+    assert (obstacles, network.count_log_rows()) == ([None, "approval_expired"] * 3, 2)
+
+
+def test_a_failed_job_shows_until_one_succeeds(network: Network) -> None:
+    network.get_ready()
+    network.offer()
+    for problem, expected in (("failed", "failed"), (None, None)):
+        network.board.record_outcome(SPEC.digest, [SiteHeartbeat(name="one", problem=problem)])
+        assert network.read_state() == ("ready", expected)
+
+
+def test_rounds_and_the_end_reach_the_hospital(network: Network) -> None:
+    network.get_ready()
+    network.offer(round=2)
+    assert [(each.state, each.round) for each in network.hospital.list_tasks()] == [("in_round", 2)]
+    network.board.post(())
+    network.exchange()
+    assert [(each.state, each.waits) for each in network.hospital.list_tasks()] == [("finished", [])]
+
+
+def test_a_refusal_is_repeated_after_the_end(network: Network) -> None:
+    network.offer()
+    network.hospital.refuse_task(SPEC.digest)
+    network.read_state()
+    assert network.offer(is_over=True).decision == "refused"
+
+
+def test_silence_of_the_node_or_the_site_is_a_wait(network: Network) -> None:
+    network.skew_s = -2 * MAX_SILENCE_S - MAX_NODE_SILENCE_S
+    network.offer()
+    assert [(each.party, each.cause) for each in network.hospital.list_tasks()[0].waits] == [
+        ("hospital", "not_connected")
+    ]
+    network.skew_s = 0
+    network.exchange()
+    assert [(each.party, each.cause) for each in network.hospital.list_tasks()[0].waits] == [
+        ("network", "not_connected")
+    ]
+
+
+def test_consent_to_counts_cannot_be_turned_into_consent_to_training(network: Network) -> None:
+    network.offer(task=None)
+    assert network.hospital.plan_grant(SPEC, "notes").uses == ("statistics",)
+    network.offer(task=1)
+    with pytest.raises(CommandError) as caught:
+        network.hospital.plan_grant(SPEC, "notes")
+    assert caught.value.code == "no_use"
+    assert network.hospital.plan_grant(SPEC, "notes", uses=["train"]).uses == ("train",)
+
+
+def test_a_plugin_comes_with_its_task_and_leaves_with_it(network: Network) -> None:
+    spec = changed(
+        SPEC,
+        plugin=(digest := sha256_digest(b"wheel")),
+        training=SPEC.training.model_dump(mode="json") | {"trainer": "own"},
+    )
+    network.offer(spec, b"wheel")
+    assert network.hospital.read_offered_plugin(digest) == b"wheel"
+    network.offer(spec, is_over=True)
+    with pytest.raises(CommandError):
+        network.hospital.read_offered_plugin(digest)
+    assert not network.board.read_file(digest)
+
+
+@pytest.mark.parametrize("file", [b"{", changed(SPEC, name="other").canonical_bytes()])
+def test_a_file_that_is_not_the_offered_spec_is_not_stored(network: Network, file: bytes) -> None:
+    network.inbox.update(OfferList(offers=(Offer(spec_digest=SPEC.digest, task=1),)))
+    network.inbox.store_file(network.inbox.choose_missing_file(), file)
+    assert (network.hospital.list_offers(), network.inbox.choose_missing_file()) == ([], None)

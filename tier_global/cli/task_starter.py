@@ -1,0 +1,127 @@
+"""What a running node does once its hospitals are ready: sign a task's approval, or count for a template."""
+
+import logging
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Literal
+
+from pydantic import TypeAdapter
+
+from collegium.system.checks import all_pass, format_checks
+from collegium.system.clock import Clock
+from contracts.api.statistics import DatasetStatistics
+from contracts.protocol.network_policy import NetworkPolicy
+from contracts.task import TaskSpec
+from tier_global.cli.hub_link import connect_hub, open_operator_client
+from tier_global.cli.membership import Member
+from tier_global.cli.retries import Retries
+from tier_global.cli.sandboxed_calls import open_sandboxed, require_type
+from tier_global.cli.task_tracker import TaskTracker
+from tier_global.errors import InnerJobError
+from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
+from tier_global.node.inner import InnerBackend
+
+_Step = Literal["dry_run", "read_policy", "count"]
+_Result = NetworkPolicy | DatasetStatistics | None
+_STEP_TIMEOUT_S = 4000.0
+_FIRST_BACKOFF_S, _MAX_BACKOFF_S = 20.0, 300.0
+_APPROVAL_TTL_S = 600
+"""The hub can hold an approval back for this long, and relay it after the operator has refused."""
+
+log = logging.getLogger("collegium.node")
+
+
+class TaskStarter:
+    """Signs the approvals and counts the templates that a `TaskTracker` finds due, one after the other.
+
+    Args:
+        load_config: Returns the node's settings, with its current key.
+        run_step: Calls the inner tier with a step, a spec's JSON and the task's rounds.
+        clock: The time source.
+    """
+
+    def __init__(
+        self,
+        load_config: Callable[[], NodeConfig],
+        run_step: Callable[[_Step, str, int], _Result],
+        clock: Clock,
+    ) -> None:
+        self._load_config, self._run_step = load_config, run_step
+        self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
+        self._counts: dict[str, DatasetStatistics] = {}
+
+    def run_once(self, tracker: TaskTracker) -> None:
+        """Do what is due. Expected errors are logged, shown as waits, and retried with backoff."""
+        for each in tracker.tasks:
+            spec = tracker.find_spec(each.offer.spec_digest)
+            if not each.is_due or spec is None:
+                continue
+            if each.offer.task is None:
+                what, work = f"count the records for the template {each.key}", partial(self._count, spec)
+            else:
+                what, work = f"sign the approval of task {each.key}", partial(self._sign, each.offer.task)
+            if self._retries.attempt(what, work):
+                tracker.failed.discard(each.key)
+            else:
+                tracker.failed.add(each.key)
+
+    def _sign(self, task: int) -> None:
+        config = self._load_config()
+        decisions = Decisions(config.file)
+        if (said := decisions.read(task)) is None or said.status != "approved":
+            return
+        member = Member(config, connect_hub(config), _APPROVAL_TTL_S)
+        if member.address not in member.chain.task(task).approved:
+            review = member.review_task(task, None)
+            self._run_step("dry_run", review.spec.canonical_bytes().decode(), review.terms.rounds)
+            # A call of its own, in a process that the network's server has never talked to.
+            policy = require_type(self._run_step("read_policy", "", 0), NetworkPolicy)
+            # The operator may have refused during the dry run.
+            if not decisions.is_approved(task, review.terms.digest):
+                return
+            member.approve(review, policy)
+            # The next approval needs the next nonce.
+            member.wait_for_approval(task)
+            log.info("signed the approval of task %d", task)
+        decisions.write(task, "done")
+
+    def _count(self, spec: TaskSpec) -> None:
+        config, digest = self._load_config(), spec.digest
+        if (decisions := Decisions(config.file)).read(digest) is not None:
+            return
+        # Counting again after the hub has failed would spend the hospitals' budgets again.
+        if digest not in self._counts:
+            result = self._run_step("count", spec.canonical_bytes().decode(), 1)
+            self._counts[digest] = require_type(result, DatasetStatistics)
+        with open_operator_client(config) as hub:
+            hub.report_statistics(config.address, digest, self._counts[digest])
+        decisions.write(digest, "done")
+        del self._counts[digest]
+        log.info("sent the counts for the template %s", digest)
+
+
+@contextmanager
+def open_task_starter(
+    config: NodeConfig, load_config: Callable[[], NodeConfig], clock: Clock
+) -> Iterator[TaskStarter]:
+    """Yield a `TaskStarter` that calls the inner tier in a sandbox. Enter it before reading any key."""
+    with open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_step:
+        yield TaskStarter(load_config, run_step, clock)
+
+
+def _run_step(backend: InnerBackend, step: _Step, spec_text: str, rounds: int) -> _Result:
+    if step == "read_policy":
+        return backend.network_policy()
+    spec = TaskSpec.parse(spec_text.encode())
+    if step == "count":
+        return backend.count(spec)
+    with tempfile.TemporaryDirectory() as folder:
+        checks = backend.checks(spec, Path(folder), must_run=True, rounds=rounds)
+    if not all_pass(checks):
+        failures = format_checks(each for each in checks if each.state == "failed")
+        raise InnerJobError("the dry run failed", failures)
+    return None

@@ -1,0 +1,268 @@
+"""A running node's list of tasks, kept in step with the chain, the hub and the network's hospitals."""
+
+import logging
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from http import HTTPStatus
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from collegium.client.artifacts import download
+from collegium.client.errors import HubError
+from collegium.system.clock import Clock
+from contracts.api.lifecycle import MAX_TASKS, NetworkReports, Offer, Party, Wait, WaitCause
+from contracts.errors import InvalidTaskSpecError
+from contracts.protocol.views import TaskView
+from contracts.sanitize import sanitize_line
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
+from tier_global.cli.hub_link import HubLogin
+from tier_global.cli.retries import EXPECTED_ERRORS, describe_error
+from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
+from tier_global.node.lifecycle import (
+    TaskList,
+    TrackedTask,
+    assess_network,
+    describe_task,
+    merge_reports,
+    merge_waits,
+)
+from tier_global.rounds.chain_view import JsonRpcChainView
+
+_TEMPLATES_INTERVAL_S = 60.0
+_MAX_TEMPLATES = 8
+"""The hub alone chooses them, so they must not displace the council's tasks."""
+
+log = logging.getLogger("collegium.node")
+
+
+class TaskTracker:
+    """Offers the consortium's tasks and templates to the hospitals, and finds out what each waits for.
+
+    Args:
+        config: The node's settings.
+        connect: Returns the view of the chain.
+        login: Provides the hub's client.
+        offer: `InnerBackend.offer`.
+        clock: The time source.
+
+    Attributes:
+        tasks: The result of the latest `run_once`, open tasks first.
+        failed: The keys of the due tasks for which the node's last attempt failed.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        connect: Callable[[], JsonRpcChainView],
+        login: HubLogin,
+        offer: Callable[[Sequence[Offer], bytes], NetworkReports],
+        clock: Clock,
+    ) -> None:
+        self._config, self._connect, self._login = config, connect, login
+        self._offer, self._clock, self._decisions = offer, clock, Decisions(config.file)
+        self.tasks = TaskList.read(config.state_folder).tasks
+        self.failed: set[int | str] = set()
+        self._views: dict[int, TaskView] = {}
+        self._specs: dict[str, TaskSpec] = {}
+        self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
+        self._templates_due_s = -math.inf
+        self._hub_waits: dict[int, Sequence[Wait]] = {}
+        self._outages: list[Wait] = []
+        self._logged: dict[str, str] = {}
+
+    def find_spec(self, digest: str) -> TaskSpec | None:
+        """Return the spec of an open task, if the node has downloaded it."""
+        return self._specs.get(digest)
+
+    def run_once(self) -> None:
+        """Update the list, give the hospitals the offers, and store it. A party that fails becomes a wait."""
+        self._outages = []
+        with self._reaching("chain", "read the tasks from the chain"):
+            self._read_chain()
+        if self._outages and not self._views:
+            # After a restart, the stored list is all that the node knows.
+            tasks = [each.model_copy(update={"own_waits": (), "is_due": False}) for each in self.tasks]
+        else:
+            with self._reaching("network", "store a decision", "failed"):
+                self._mark_done()
+            self._read_hub()
+            tasks = self._list_tasks()
+        with self._reaching("network", "offer the tasks to the hospitals", "server_unreachable"):
+            self._exchange(tasks)
+        self.tasks = [self._add_waits(each) for each in tasks]
+        with self._reaching("network", "store the list of tasks", "failed"):
+            TaskList(tasks=self.tasks, updated_unix_s=self._now_unix_s).write(self._config.state_folder)
+
+    @property
+    def _now_unix_s(self) -> int:
+        return int(self._clock.now_unix_s())
+
+    @contextmanager
+    def _reaching(self, party: Party, what: str, cause: WaitCause = "not_connected") -> Iterator[None]:
+        try:
+            yield
+            self._logged.pop(what, None)
+        except EXPECTED_ERRORS as error:
+            self._outages.append(self._build_wait(party, cause))
+            self._login.handle_error(error)
+            if self._logged.get(what) != (reason := describe_error(error)):
+                log.warning("could not %s: %s", what, reason)
+                self._logged[what] = reason
+
+    def _build_wait(self, party: Party, cause: WaitCause) -> Wait:
+        name = self._config.network_name if party == "network" else None
+        return Wait(party=party, name=name, cause=cause, since_unix_s=self._now_unix_s)
+
+    def _read_chain(self) -> None:
+        chain = self._connect()
+        for number in range(1, chain.read(int, "Tasks", "taskCount") + 1):
+            if number not in self._views or not self._views[number].is_over:
+                self._views[number] = chain.task(number)
+
+    def _mark_done(self) -> None:
+        """Use up the approvals that are on chain, so the node cannot undo a revocation, and end templates."""
+        for number, view in self._select_views():
+            decision = self._decisions.read(number)
+            if self._config.address in view.approved and (decision is None or decision.status != "done"):
+                self._decisions.write(number, "done")
+        for each in self.tasks:
+            template = self._specs.get(each.offer.spec_digest) if each.offer.task is None else None
+            if template and not each.offer.is_over and self._has_become_task(template, each.since_unix_s):
+                self._decisions.write(each.key, "done")
+
+    def _read_hub(self) -> None:
+        self._hub_waits = {}
+        with self._reaching("hub", "read the tasks from the hub"):
+            for number, view in self._select_views():
+                if not view.is_over:
+                    self._load_spec(view.terms.spec_digest, partial(self._download, max_bytes=MAX_SPEC_BYTES))
+                    self._hub_waits[number] = self._read_waits(number)
+            if self._clock.monotonic_s() >= self._templates_due_s:
+                self._templates_due_s = self._clock.monotonic_s() + _TEMPLATES_INTERVAL_S
+                self._read_templates()
+
+    def _read_waits(self, task: int) -> Sequence[Wait]:
+        try:
+            return self._login.connect().lifecycle(task).waits
+        except HubError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            # It has not read that block yet.
+            return [self._build_wait("hub", "working")]
+
+    def _read_templates(self) -> None:
+        listed = [each.task_template for each in islice(self._login.connect().task_templates(), 1000)]
+        over = {each for each in listed if self._decisions.read(each) is not None}
+        self._templates = sorted(listed, key=lambda each: each in over)[:_MAX_TEMPLATES]
+        for digest in set(self._templates) - over:
+            self._load_spec(digest, self._login.connect().template_spec)
+
+    def _load_spec(self, digest: str, fetch: Callable[[str], bytes]) -> None:
+        if digest not in self._specs:
+            # One broken task must not hide the others. Its hospitals never get it, and stay `offered`.
+            with self._reaching("hub", f"load the spec {digest}", "failed"):
+                if (spec := TaskSpec.parse(fetch(digest))).digest != digest:
+                    raise InvalidTaskSpecError(f"the hub sent the spec {spec.digest} instead")
+                self._specs[digest] = spec
+
+    def _download(self, digest: str, max_bytes: int) -> bytes:
+        with TemporaryDirectory() as folder:
+            download(self._login.connect(), digest, file := Path(folder, digest), max_bytes)
+            return file.read_bytes()
+
+    def _select_views(self) -> list[tuple[int, TaskView]]:
+        return sorted(self._views.items(), key=lambda each: (each[1].is_over, -each[0]))[:MAX_TASKS]
+
+    def _list_tasks(self) -> list[TrackedTask]:
+        earlier = {each.key: each for each in self.tasks}
+        tasks = [
+            describe_task(number, view, self._config.address, self._decisions.read(number))
+            for number, view in self._select_views()
+        ]
+        known = {each.offer.spec_digest for each in tasks}
+        tasks += [
+            self._describe_template(each, earlier.get(each)) for each in self._templates if each not in known
+        ]
+        for each in tasks:
+            if last := earlier.get(each.key):
+                each.name, each.hospitals = last.name, last.hospitals
+            if spec := self._specs.get(each.offer.spec_digest):
+                each.name = sanitize_line(spec.name)
+                each.offer = each.offer.model_copy(update={"plugin_digest": spec.plugin})
+        tasks = sorted(tasks, key=lambda each: each.offer.is_over)[:MAX_TASKS]
+        wanted = {each.offer.spec_digest for each in tasks}
+        self._specs = {digest: spec for digest, spec in self._specs.items() if digest in wanted}
+        return tasks
+
+    def _describe_template(self, digest: str, earlier: TrackedTask | None) -> TrackedTask:
+        is_over = self._decisions.read(digest) is not None
+        return TrackedTask(
+            offer=Offer(spec_digest=digest, task=None, is_over=is_over),
+            decision="ready" if is_over else "approved",
+            since_unix_s=earlier.since_unix_s if earlier else self._now_unix_s,
+        )
+
+    def _has_become_task(self, template: TaskSpec, since_unix_s: int) -> bool:
+        """Return whether the council has created a task from a template, which ends the need for counts."""
+        return any(
+            view.terms.initial_adapter_digest == template.initial_adapter_digest
+            for view in self._views.values()
+            if view.created_unix_s >= since_unix_s
+        )
+
+    def _exchange(self, tasks: list[TrackedTask]) -> None:
+        """Send the offers and their files, and replace each task by one with the hospitals' reports."""
+        # The hospitals get the waits that follow from their reports in a second call, if those have changed.
+        sent = {each.key: each.offer.waits for each in self.tasks}
+        offers = [each.offer.model_copy(update={"waits": sent.get(each.key, ())}) for each in tasks]
+        network = self._offer(offers, b"")
+        tasks[:] = map(partial(self._assess, network), tasks)
+        wanted = {digest for each in offers for digest in each.files}
+        for digest in wanted.intersection(network.reports.missing_files if network.reports else ()):
+            if file := self._read_file(digest):
+                self._offer(offers, file)
+        if (latest := [self._add_waits(each).offer for each in tasks]) != offers:
+            self._offer(latest, b"")
+
+    def _read_file(self, digest: str) -> bytes | None:
+        if digest in self._specs:
+            return self._specs[digest].canonical_bytes()
+        if digest in (spec.plugin for spec in self._specs.values()):
+            with self._reaching("hub", f"load the plugin {digest}", "failed"):
+                return self._download(digest, MAX_PLUGIN_BYTES)
+        return None
+
+    def _assess(self, network: NetworkReports, task: TrackedTask) -> TrackedTask:
+        config, spec = self._config, self._specs.get(task.offer.spec_digest)
+        task = task.model_copy(
+            update={"hospitals": merge_reports(task, network, task.hospitals, self._now_unix_s)}
+        )
+        min_sites = network.min_sites
+        if spec is not None and task.offer.task is not None:
+            min_sites = max(min_sites, spec.training.count_required_sites(len(network.training_sites)))
+        timeout_s = config.decision_timeout_seconds
+        task = assess_network(task, network, config.network_name, min_sites, timeout_s, self._now_unix_s)
+        return task.model_copy(update={"is_due": task.is_due and spec is not None})
+
+    def _add_waits(self, task: TrackedTask) -> TrackedTask:
+        if task.offer.is_over:
+            return task
+        earlier = next((each for each in self.tasks if each.key == task.key), None)
+        own = [*task.own_waits, *self._outages]
+        if task.is_due:
+            own.append(self._build_wait("network", "failed" if task.key in self.failed else "working"))
+        own_waits = merge_waits(own, earlier.own_waits if earlier else ())
+        # The hub only repeats, a little later, what this network has reported about itself.
+        others = [
+            each
+            for each in self._hub_waits.get(task.offer.task or 0, ())
+            if each.party != "hospital"
+            and (each.name != self._config.network_name or each.cause in ("working", "not_connected"))
+        ]
+        offer = task.offer.model_copy(update={"waits": merge_waits([*own_waits, *others])})
+        return task.model_copy(update={"offer": offer, "own_waits": own_waits})

@@ -1,0 +1,66 @@
+"""The decisions of a node's operator about tasks, one file each.
+
+They are next to the node's settings, where no process that handles the hub's messages can write.
+"""
+
+import logging
+import time
+from pathlib import Path
+from typing import Literal
+
+from pydantic import BaseModel, ValidationError
+
+from collegium.machine.commands import DECISIONS_FOLDER
+from collegium.system.files import atomic_write
+
+Status = Literal["approved", "refused", "done"]
+"""`done`: the node has signed the task's approval, or has sent a template's counts. It does neither twice."""
+
+log = logging.getLogger("collegium.node")
+
+
+class OperatorDecision(BaseModel):
+    """A decision about a task. An approval holds only for the terms with this digest."""
+
+    status: Status
+    terms_digest: str | None
+    since_unix_s: int
+
+
+class Decisions:
+    """The decisions of the node with this settings file, by a task's number or a template's digest."""
+
+    def __init__(self, settings_file: Path) -> None:
+        self._folder = settings_file.with_name(DECISIONS_FOLDER)
+
+    def read(self, key: int | str) -> OperatorDecision | None:
+        """Return a decision, if there is one. A damaged one is logged, and must be made again."""
+        try:
+            return OperatorDecision.model_validate_json(self._get_file(key).read_bytes())
+        except FileNotFoundError:
+            return None
+        except ValidationError:
+            log.warning("%s is damaged, so the task counts as undecided", self._get_file(key))
+            return None
+
+    def is_approved(self, task: int, terms_digest: str) -> bool:
+        """Return whether the node is to sign a task's approval once its hospitals are ready."""
+        found = self.read(task)
+        return found is not None and (found.status, found.terms_digest) == ("approved", terms_digest)
+
+    def write(self, key: int | str, status: Status, terms_digest: str | None = None) -> None:
+        """Store a decision in place of any earlier one."""
+        self._folder.mkdir(mode=0o700, exist_ok=True)
+        decision = OperatorDecision(status=status, terms_digest=terms_digest, since_unix_s=int(time.time()))
+        atomic_write(self._get_file(key), decision.model_dump_json().encode(), is_private=True)
+
+    def delete(self, task: int) -> None:
+        """Forget the decision about a task, if there is one."""
+        self._get_file(task).unlink(missing_ok=True)
+
+    def read_version(self) -> int:
+        """Return a number that changes with every decision."""
+        return self._folder.stat().st_mtime_ns if self._folder.exists() else 0
+
+    def _get_file(self, key: int | str) -> Path:
+        return self._folder / f"{key}.json"

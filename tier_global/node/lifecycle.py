@@ -1,0 +1,198 @@
+"""A task's life cycle within a network: for whom it waits, and when the node signs. The rules are pure."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from pydantic import BaseModel
+
+from collegium.system.files import atomic_write, read_untrusted_file
+from contracts.api.lifecycle import (
+    MAX_WAITS,
+    Decision,
+    NetworkReports,
+    NetworkTask,
+    Offer,
+    Participation,
+    TaskState,
+    Wait,
+    WaitCause,
+    derive_state,
+)
+from contracts.protocol.views import TaskView
+from tier_global.node.decisions import OperatorDecision
+
+_FILE = "tasks.json"
+
+
+class TrackedTask(BaseModel):
+    """A task or template, with all that the node knows about it.
+
+    Attributes:
+        offer: The task as the hospitals see it, with all waits.
+        name: Null until the node has its spec.
+        decision: The network's, as in `NetworkTask`.
+        since_unix_s: When the task was created or the operator approved it; for a template, when it appeared.
+        hospitals: Their latest reports.
+        own_waits: The waits within the network.
+        is_due: Whether the node must now sign the task's approval, or count a template's records.
+    """
+
+    offer: Offer
+    name: str | None = None
+    decision: Decision
+    since_unix_s: int
+    hospitals: dict[str, Participation] = {}
+    own_waits: tuple[Wait, ...] = ()
+    is_due: bool = False
+
+    @property
+    def key(self) -> int | str:
+        """The task's number, or the template's digest."""
+        return self.offer.spec_digest if self.offer.task is None else self.offer.task
+
+    def derive_state(self, decision: Decision) -> TaskState:
+        """Return the task's state at the network, or at one of its hospitals, given that party's decision."""
+        return derive_state(decision, is_in_round=self.offer.round > 0, is_over=self.offer.is_over)
+
+    def to_report(self) -> NetworkTask:
+        """Return the part that the hub gets."""
+        return NetworkTask(
+            spec_digest=self.offer.spec_digest,
+            task=self.offer.task,
+            decision=self.decision,
+            hospitals=self.hospitals,
+            waits=self.own_waits,
+        )
+
+
+class TaskList(BaseModel):
+    """The tasks that a running node tracks, open ones first, as of `updated_unix_s`. For display only."""
+
+    tasks: list[TrackedTask] = []
+    updated_unix_s: int | None = None
+
+    @classmethod
+    def read(cls, state_folder: Path) -> Self:
+        """Read the list. If it is missing or damaged, it is empty until the node writes it again."""
+        with suppress(FileNotFoundError, ValueError):
+            return cls.model_validate_json(read_untrusted_file(state_folder / _FILE))
+        return cls()
+
+    def write(self, state_folder: Path) -> None:
+        """Replace the stored list."""
+        atomic_write(state_folder / _FILE, self.model_dump_json().encode(), is_private=True)
+
+
+def describe_task(number: int, view: TaskView, node: str, said: OperatorDecision | None) -> TrackedTask:
+    """Return a task as far as the chain and the operator's decision determine it."""
+    decision = _derive_decision(view, node, said)
+    offer = Offer(
+        spec_digest=view.terms.spec_digest,
+        task=number,
+        rounds=view.terms.rounds,
+        round=view.rounds_requested if decision == "ready" else 0,
+        is_over=view.is_over or decision == "refused",
+    )
+    since_unix_s = said.since_unix_s if said and decision == "approved" else view.created_unix_s
+    return TrackedTask(offer=offer, decision=decision, since_unix_s=since_unix_s)
+
+
+def _derive_decision(view: TaskView, node: str, decision: OperatorDecision | None) -> Decision:
+    if node in view.approved:
+        return "ready"
+    if decision is None:
+        return "offered"
+    if decision.status == "approved":
+        return "approved" if decision.terms_digest == view.terms.digest else "offered"
+    # A signed approval that is no longer on chain has been revoked.
+    return "refused"
+
+
+def merge_reports(
+    task: TrackedTask, network: NetworkReports, earlier: Mapping[str, Participation], now_unix_s: int
+) -> dict[str, Participation]:
+    """Return each hospital's part in a task. One that does not report keeps its earlier decision."""
+    if task.decision == "refused":
+        return {}
+    offered = Participation(decision="offered", obstacle="decision", since_unix_s=task.since_unix_s)
+    reports, merged = network.reports, {}
+    for name in network.sites:
+        last = earlier.get(name, offered)
+        own = reports.sites.get(name, {}).get(task.offer.spec_digest, last) if reports else last
+        if task.offer.is_over:
+            own = own.model_copy(update={"obstacle": None})
+        elif reports and name not in reports.connected and own.decision != "refused":
+            since_unix_s = last.since_unix_s if last.obstacle == "not_connected" else now_unix_s
+            own = Participation(decision=own.decision, obstacle="not_connected", since_unix_s=since_unix_s)
+        merged[name] = own
+    return merged
+
+
+def assess_network(
+    task: TrackedTask,
+    network: NetworkReports,
+    name: str | None,
+    min_sites: int,
+    timeout_s: float,
+    now_unix_s: int,
+) -> TrackedTask:
+    """Return a task with the waits within its network, and with `is_due`.
+
+    The node waits for every hospital's decision, so that none misses the first rounds, but not beyond the
+    timeout. Once it has signed, the task waits for hospitals only while too few can work.
+
+    Args:
+        task: The task, with its hospitals' reports.
+        network: The state of the inner tier.
+        name: The network's name.
+        min_sites: The number of hospitals that the task needs.
+        timeout_s: How long the node waits for hospitals that it can do without.
+        now_unix_s: The current time.
+    """
+    if task.offer.is_over:
+        return task
+    names = network.sites if task.offer.task is None else network.training_sites
+    hospitals = {
+        site: own
+        for site, own in task.hospitals.items()
+        if site in names and own.decision != "refused" and own.obstacle != "statistics_only"
+    }
+    ready = [own for own in hospitals.values() if own.decision == "ready"]
+    has_quorum = sum(own.obstacle != "not_connected" for own in ready) >= min_sites
+    is_blocked = sum(own.obstacle is None for own in ready) < min_sites
+    has_waited = len(ready) == len(hospitals) or now_unix_s >= task.since_unix_s + timeout_s
+
+    def iter_waits() -> Iterator[Wait]:
+        def wait(cause: WaitCause, since_unix_s: int = now_unix_s) -> Wait:
+            return Wait(party="network", name=name, cause=cause, since_unix_s=since_unix_s)
+
+        if task.decision == "offered":
+            yield wait("decision", task.since_unix_s)
+        if network.reports is None:
+            yield wait("server_unreachable")
+            return
+        if len(hospitals) < min_sites or (task.decision == "ready" and is_blocked):
+            yield wait("too_few_hospitals")
+        for site, own in hospitals.items():
+            is_awaited = is_blocked or (task.decision != "ready" and own.decision != "ready")
+            if is_awaited and own.obstacle is not None:
+                yield Wait(party="hospital", name=site, cause=own.obstacle, since_unix_s=own.since_unix_s)
+
+    is_due = task.decision == "approved" and network.reports is not None and has_quorum and has_waited
+    return task.model_copy(update={"own_waits": tuple(iter_waits()), "is_due": is_due})
+
+
+def merge_waits(waits: Iterable[Wait], earlier: Sequence[Wait] = ()) -> tuple[Wait, ...]:
+    """Return the first wait for each party and cause.
+
+    One that was among the `earlier` keeps its start, unless it is a hospital's, which knows that best.
+    """
+    starts: dict[object, Wait] = {
+        (each.party, each.name, each.cause): each for each in earlier if each.party != "hospital"
+    }
+    merged: dict[object, Wait] = {}
+    for each in waits:
+        merged.setdefault(key := (each.party, each.name, each.cause), starts.get(key, each))
+    return tuple(merged.values())[:MAX_WAITS]
