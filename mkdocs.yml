@@ -56,6 +56,7 @@ nav:
       - tutorials/private-model.md
   - How-to guides:
       - Deploy:
+          - how-to/pilot.md
           - how-to/deploy-hub.md
           - how-to/deploy-network.md
           - how-to/firewalls.md

@@ -110,12 +110,16 @@ SUITES = {
     ),
     "containers": Suite(("deploy/containers",), processes=1, prerequisites=("var/tools/.containers",)),
     "deploy-hub": Suite(("deploy/test_hub.py",), processes=1),
+    "pilot": Suite(("deploy/test_pilot.py",), processes=1),
     "deploy-network": Suite(("deploy",), processes=1),
     "real-gpu": Suite(("gpu",), marker="real_gpu", processes=1),
     "gpu": Suite(("gpu",), shares_fixtures=False),
 }
 
 ROTATION = (
+    "protocol",
+    "bench",
+    "pilot",
     "flower-faults",
     "plugins",
     "hub",
@@ -134,8 +138,6 @@ ROTATION = (
     "deploy-hub",
     "deadlines",
     "compatibility",
-    "protocol",
-    "bench",
 )
 """`rotation` stands for one of these each day (UTC), in turn. Split a suite that takes over 23 minutes."""
 

@@ -122,6 +122,69 @@ def init(
     return CommandResult({**vars(summary), **service, "config": str(settings_file)}, "\n".join(lines))
 
 
+@app.result_command("join")
+def join(
+    invite: Annotated[Path, typer.Option(help="Invite file from the hub's admin.")],
+    rpc_url: Annotated[
+        str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="URL of a JSON-RPC endpoint for the chain.")
+    ] = None,
+    server_host: Annotated[
+        str | None,
+        typer.Option(help="Host name at which other hospitals could join later. Default: localhost."),
+    ] = None,
+    device: Annotated[
+        str | None, typer.Option(help="cpu, cuda or cuda:N. Default: auto, a GPU if there is one.")
+    ] = None,
+    proxy_url: Annotated[
+        str | None,
+        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
+    ] = None,
+    start: Annotated[bool, typer.Option("--start", help="Then enable and start collegium.target.")] = False,
+) -> CommandResult:
+    """Join as a single hospital: set up a node and its only site on this machine. Safe to repeat.
+
+    The site is named after the network. Node, server and site keep their own system users.
+    """
+    from importlib.util import find_spec
+
+    from collegium.machine.installation import Installation
+    from collegium.system.setup import enable_unit, require_systemd
+    from deploy.node import single_hospital
+    from tier_local.hospital import cli as hospital_cli
+
+    if find_spec("peft") is None:
+        raise bad_input("the site needs PyTorch and PEFT: run `deploy/install.sh hospital`", "bad_usage")
+    options = InitOptions(proxy_url=proxy_url)
+    node, site = Installation("node", options), Installation("hospital", options)
+    if start:
+        require_systemd(is_system_install=node.is_system_install)
+    network = _read_invite(invite).network
+    name = single_hospital.derive_site_name(network)
+    if node.is_new and not site.is_new:
+        raise bad_input(f"{site.file} belongs to another network: move its folder away", "foreign_invite")
+    host = (server_host or "localhost") if node.is_new else server_host
+    enrolled = init(invite, rpc_url, [name] if node.is_new else None, host, shared=options).data
+    if enrolled["ca_fingerprint"] is None:
+        raise bad_input(f"the network's CA is missing: restore it, or set ca_folder in {node.file}", "no_ca")
+    single_hospital.certify_site(node, site, name, network, enrolled["ca_fingerprint"], device)
+    hospital = hospital_cli.init(device=device, shared=options).data
+    lines = [
+        f"The settings are in {node.file} and {site.file}.",
+        "Back up the keys with `collegium node backup` and `collegium hospital backup`.",
+        f"Read the hospital's policy, {hospital['policy']}. It permits no task until you approve it.",
+        *_describe_enrolment(enrolled),
+    ]
+    if not node.is_system_install:
+        lines += ["", "Next, run both `collegium node start` and `collegium hospital start`."]
+    else:
+        single_hospital.write_target()
+        if start:
+            enable_unit(single_hospital.TARGET)
+        else:
+            lines += ["", f"Next: systemctl enable --now {single_hospital.TARGET}"]
+    return CommandResult({**enrolled, "hospital": {"name": name, **hospital}}, "\n".join(lines))
+
+
 def _describe_enrolment(summary: Mapping[str, object]) -> list[str]:
     return [
         "",

@@ -94,7 +94,7 @@ PayerContext = Annotated[AbstractContextManager["Payer"], _open_payer]
 def key(out: OutOption) -> CommandResult:
     """Create a council member's signing key file, unless it exists, and print the key's address.
 
-    Never run this on the hub.
+    Never run this on the hub, unless the members trust its operator anyway, as in a pilot.
     """
     if not out.exists():
         with translate_file_errors(out):

@@ -9,8 +9,9 @@ from contextlib import nullcontext
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, BinaryIO
 
+import click
 import typer
 
 from collegium.cli.exit_codes import ExitCode
@@ -287,6 +288,13 @@ def approve(
     initial_adapter: Annotated[
         Path | None, typer.Option(help="The task's adapter.safetensors, to compare it up to rounding.")
     ] = None,
+    records: Annotated[
+        Path | None,
+        typer.Option(
+            dir_okay=False,
+            help="Also register this file as the new data set, and download an accepted base model.",
+        ),
+    ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --spec.")] = False,
     config: ConfigOption = None,
 ) -> CommandResult:
@@ -302,7 +310,15 @@ def approve(
 
     spec = read_spec_option(spec_file, config)
     initial_file = None if initial_adapter is None else mmap_copy(initial_adapter)
+    # Open the caller's file before root switches to the site's user.
+    source = None if records is None else click.get_current_context().with_resource(records.open("rb"))
     hospital = open_hospital(config)
+    if source and dataset in hospital.settings.find_datasets():
+        # The site could start on the old records before the new ones replace them.
+        message = f"{dataset} has records: omit --records, or replace them with `collegium hospital dataset`"
+        raise bad_input(message, "dataset_exists")
+    if source:
+        hospital.require_own_data_folder()
     digest = None if digest is None else _parse_digest(digest)
     if yes and digest is None and spec_file is None:
         raise bad_input("--yes needs DIGEST or --spec: otherwise the server would choose what you approve")
@@ -322,10 +338,35 @@ def approve(
     if not yes:
         print_status("Compare the digest and the rounds with those that the consortium's council signed.")
         _confirm(f"let {review.name} use the data set {dataset} of {settings.name}", "--yes")
+    if source and "base-model" in grant.outside_weights:
+        hospital.fetch_model(spec, None, print_status)
     hospital.approve_task(spec, grant)
     audit_command(hospital.file, f"approve task {spec.digest}: {summarize_grant(grant)}")
     data = review.model_dump(include={"name", "digest", "warnings"}) | {"grant": grant.model_dump()}
-    return CommandResult(data, f"{review.name} is approved: {spec.digest}.{_restart_hint(settings)}")
+    text = f"{review.name} is approved: {spec.digest}.{_restart_hint(settings)}"
+    if source is None:
+        return CommandResult(data, text)
+    registered = _register_new_dataset(hospital, spec, dataset, source)
+    return CommandResult(data | {"records": registered.data}, f"{registered.text}\n{text}")
+
+
+def _register_new_dataset(
+    hospital: "Hospital", spec: "TaskSpec", name: str, source: BinaryIO
+) -> CommandResult:
+    from tier_local.hospital.datasets import Registration
+    from tier_local.tasks.check_report import format_check_report
+
+    try:
+        with translate_errors(), hospital.stage_file(source, Path(source.name).name) as copy:
+            report = hospital.check_dataset(spec, copy, (), print_status, register=Registration(name))
+    except CommandError as error:
+        message = (
+            f"{error}. The task is approved, but has no records: register them with "
+            f"`collegium hospital dataset FILE --register --dataset {name}`"
+        )
+        raise CommandError(message, code=error.code, exit_code=error.exit_code) from error
+    audit_command(hospital.file, f"register data set {name} for task {spec.digest}")
+    return CommandResult(report, f"{format_check_report(report)}\nRegistered as the data set {name}.")
 
 
 @app.result_command("waive")

@@ -96,6 +96,21 @@ def test_an_old_task_does_not_get_the_records_of_a_new_one(
     site.run("approve", "--spec", pilot.file, "--dataset", "stays", "--yes", exit_code=3)
 
 
+def test_an_approval_registers_only_the_first_records(site: Site, private: DraftedTask) -> None:
+    file = write_rows(site.home / "upload.jsonl", PATIENT_ROWS)
+    command = ["hospital", "approve", "--spec", private.file, "--dataset=stays", "--config", site.home]
+    test_backup.run(*command, "--records", file, exit_code=3)
+    assert site.hospital.list_datasets() == []
+    test_backup.run(
+        *command, "--yes", "--records", write_rows(site.home / "bad.jsonl", [{"a": 1}]), exit_code=2
+    )
+    assert site.hospital.list_datasets() == []
+    test_backup.run(*command, "--yes", "--records", file)
+    assert refusal(site, private) is None
+    refused = test_backup.run(*command, "--yes", "--records", file, exit_code=2)
+    assert refused["error"]["code"] == "dataset_exists"
+
+
 def with_column(task: DraftedTask, name: str, **entry: Any) -> DraftedTask:
     data = task.spec.data.model_dump(mode="json", by_alias=True)
     data["dictionary"][name] = entry

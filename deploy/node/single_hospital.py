@@ -1,0 +1,69 @@
+"""A node and its only site on one machine: the site's certificate, and one systemd target for both."""
+
+import re
+
+from collegium.cli.output import bad_input
+from collegium.machine.commands import make_folder, run_as_owner
+from collegium.machine.installation import Installation
+from collegium.machine.units import SYSTEM_UNIT_FOLDER, write_units
+from deploy.node.setup import certify_local_hospital
+from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
+from tier_local.provisioning.hospital import count_default_threads, init_hospital, render_settings
+from tier_local.provisioning.provision import normalize_fingerprint
+
+TARGET = "collegium.target"
+_SERVICES = ("collegium-node", "collegium-node-api", "collegium-hospital", "collegium-hospital-api")
+"""The server's unit is already part of the node's."""
+_TARGET_UNIT = """\
+[Unit]
+Description=Collegium: a single hospital's node and site
+Wants=collegium-node.service collegium-hospital.service
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def derive_site_name(network: str) -> str:
+    """Return the network's name in the form of a site's name, or `hospital` if it has no such form."""
+    name = re.sub("[^a-z0-9]+", "-", network.lower()).strip("-")[:40]
+    is_usable = re.fullmatch(SITE_NAME_PATTERN, name) and name not in {*RESERVED_SITE_NAMES, "localhost"}
+    return name if is_usable else "hospital"
+
+
+def certify_site(
+    node: Installation, site: Installation, name: str, network: str, ca_fingerprint: str, device: str | None
+) -> None:
+    """Create whichever of the site's settings, key and certificate are missing.
+
+    Raises:
+        CommandError: The existing site belongs to another network, or `device` is invalid.
+    """
+    values = {
+        "name": name,
+        "network": network,
+        "ca_fingerprint": ca_fingerprint,
+        "data_folder": "records",
+        "threads": count_default_threads(),
+        "device": device,
+    }
+    text = render_settings(values | site.build_settings()) if site.is_new else None
+
+    def set_up() -> bool:
+        hospital = init_hospital(site.file, text)
+        if normalize_fingerprint(hospital.ca_fingerprint) != normalize_fingerprint(ca_fingerprint):
+            raise bad_input(f"{site.file} belongs to another network: move its folder away", "foreign_invite")
+        return hospital.has_kit
+
+    make_folder(site.home, site.user)
+    if not run_as_owner(site.home, bool, set_up):
+        certify_local_hospital(node.file, site.file)
+
+
+def write_target() -> None:
+    """Write the target that starts, stops and restarts all services. Drop-ins outlast an `upgrade`."""
+    write_units({TARGET: _TARGET_UNIT}, SYSTEM_UNIT_FOLDER)
+    for service in _SERVICES:
+        write_units(
+            {"target.conf": f"[Unit]\nPartOf={TARGET}\n"}, SYSTEM_UNIT_FOLDER / f"{service}.service.d"
+        )

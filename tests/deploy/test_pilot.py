@@ -1,0 +1,156 @@
+"""The pilot guide, command by command, under systemd. The tests depend on their order.
+
+The software counts as installed: the machines use this environment. Other suites test the installer.
+"""
+
+import json
+import re
+import runpy
+import shutil
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import chdir
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from collegium.machine.units import COLLEGIUM_PROGRAM
+from contracts.digests import file_digest
+from tests.deploy.machines import Machine, machines, run_together
+from tests.deploy.pages import Page
+from tests.support.flower_rig import until
+from tests.support.network_hosts import NetworkHosts
+from tests.support.paths import REPOSITORY
+
+pytestmark = pytest.mark.timeout(1500)
+
+PAGE = Page("pilot.md")
+HOSPITALS = ("aurora", "boreas")
+MAX_STEPS = 15
+PATIENTS = 1000
+WAIT_S = 600.0
+SERVICES = "collegium-node collegium-server collegium-node-api collegium-hospital collegium-hospital-api"
+
+Pilot = dict[str, Machine]
+
+
+def install(machine: Machine) -> None:
+    """Put `collegium` on the path, within reach of all users. Only the machine's overlay changes."""
+    folders = {folder for path in (REPOSITORY, sys.prefix, sys.base_prefix) for folder in Path(path).parents}
+    for folder in folders:
+        (own := machine.file(str(folder))).chmod(own.stat().st_mode | 0o001)
+    machine.file("/usr/local/bin/collegium").symlink_to(COLLEGIUM_PROGRAM)
+
+
+def write_records(folder: Path, pilot: Pilot) -> None:
+    """Give each machine patients of its own."""
+    with chdir(folder):
+        write_stays = runpy.run_path(str(REPOSITORY / "examples/risk-model/make_data.py"))["write_stays"]
+        for number, (name, machine) in enumerate(pilot.items()):
+            write_stays(name + ".csv", range(number * PATIENTS, (number + 1) * PATIENTS))
+            shutil.copy(
+                name + ".csv", machine.file("/root/sample.csv" if name == "hub" else "/root/stays.csv")
+            )
+
+
+def at_both(pilot: Pilot, job: Callable[[Machine], object]) -> None:
+    run_together(*(partial(job, pilot[name]) for name in HOSPITALS))
+
+
+def run_json(machine: Machine, command: str) -> Any:
+    return json.loads(machine.run(f"collegium {command} --json").splitlines()[-1])["data"]
+
+
+def wait_for(machine: Machine, path: str, condition: str) -> Any:
+    """Poll the hospital's API until a response meets a jq condition, and return that. Polling is no step."""
+    output = machine.run(f"""
+        token=$(cat /var/lib/collegium-hospital/api/operator.token)
+        while ((SECONDS < {WAIT_S:.0f})); do
+            response=$(curl -s -H "Authorization: Bearer $token" 127.0.0.1:8110/v1/{path}) || response=null
+            if jq -ec 'select({condition})' <<< "$response" 2> /dev/null; then exit; fi
+            sleep 2
+        done
+        echo "$response"; exit 1
+    """)
+    return json.loads(output)
+
+
+@pytest.fixture(scope="module")
+def pilot(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pilot]:
+    folder, names = tmp_path_factory.mktemp("pilot"), ["hub", *HOSPITALS]
+    with NetworkHosts.create(*names) as hosts, machines(folder, hosts, names, []) as created:
+        for machine in created.values():
+            install(machine)
+        write_records(folder, created)
+        yield created
+
+
+def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
+    hub, checks = pilot["hub"], {}
+    (admin,) = re.findall("0x[0-9a-fA-F]{40}", hub.follow(PAGE["council key"]))
+    hub.follow(PAGE["hub"], ADMIN=admin)
+
+    def join(machine: Machine) -> None:
+        name = next(name for name in HOSPITALS if pilot[name] is machine)
+        hub.copy(f"/root/{name}.invite", machine)
+        output = machine.follow(PAGE["join"].replace("aurora", name))
+        assert admin in output
+        ((number, check),) = re.findall(r"enrolment (\d+)\D*((?:\d{5} ){5}\d{5})", output)
+        checks[f"CHECK_{number}"] = check
+
+    at_both(pilot, join)
+    output = hub.follow(PAGE["approve the enrolments"], **checks) + hub.follow(PAGE["task"])
+    digests = re.findall("council approve (0x[0-9a-f]{64})", output)
+    hub.follow(PAGE["council signs"], typed="yes\n" * 3, DIGESTS=" ".join(digests))
+
+    def approve(machine: Machine) -> None:
+        wait_for(machine, "tasks", '.items[0].state == "offered"')
+        for step in ("node approves", "hospital approves"):
+            machine.follow(PAGE[step], typed="yes\n")
+
+    at_both(pilot, approve)
+
+    def fetch(machine: Machine) -> None:
+        (task,) = wait_for(machine, "tasks", '.items[0].state == "finished"')["items"]
+        machine.follow(PAGE["fetch"])
+        delivered = wait_for(machine, f"tasks/{task['digest']}/model", ".digest")
+        assert file_digest(machine.file("/root/model/adapter.safetensors")) == delivered["digest"]
+
+    at_both(pilot, fetch)
+    assert PAGE.not_run == set()
+    assert PAGE.commands_run <= MAX_STEPS
+    (latest,) = (model for model in run_json(hub, "models list")["items"] if model["is_latest"])
+    for name in HOSPITALS:
+        assert file_digest(pilot[name].file("/root/model/adapter.safetensors")) == latest["digest"]
+        (dataset,) = run_json(pilot[name], "hospital datasets")["datasets"]
+        assert (dataset["patients"], dataset["privacy_waived"]) == (PATIENTS, False)
+    pilot["aurora"].run("collegium predict ~/model ~/stays.csv")
+
+
+def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:
+    machine = pilot["aurora"]
+
+    def read_property(name: str) -> set[str]:
+        return set(machine.run(f"systemctl show --value -p {name} {SERVICES}").split())
+
+    assert read_property("User") == {"collegium-node", "collegium-server", "collegium-hospital"}
+    assert read_property("ActiveState") == {"active"}
+    machine.run("systemctl stop collegium.target")
+    until(lambda: read_property("MainPID") == {"0"}, WAIT_S, "the services to stop")
+    key = machine.file("/var/lib/collegium-hospital/kit/startup/client.key")
+    before = key.read_bytes()
+    machine.run("collegium node join --invite ~/aurora.invite --start")
+    assert wait_for(machine, "status", ".problems == []")["name"] == "aurora"
+    assert (read_property("ActiveState"), key.read_bytes()) == ({"active"}, before)
+
+
+def test_single_hospital_renews_its_key_with_an_invite(pilot: Pilot) -> None:
+    machine = pilot["aurora"]
+    old_key = wait_for(machine, "status", ".problems == []")["key_fingerprint"]
+    machine.run("collegium node hospital invite aurora --out ~/renewal.invite")
+    key = run_json(machine, "hospital renew --invite ~/renewal.invite")["key_fingerprint"]
+    assert key != old_key
+    until(lambda: run_json(machine, "node hospital list")["items"][0]["is_connected"], WAIT_S, "the site")
+    assert run_json(machine, "node hospital list")["items"][0]["key_fingerprint"] == key
