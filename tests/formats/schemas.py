@@ -10,6 +10,7 @@ from pydantic import BaseModel
 
 from contracts import versions
 from contracts.api import status
+from contracts.api.lifecycle import HospitalReports
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.task import TaskSpec
@@ -51,6 +52,7 @@ MODELS: dict[versions.Format, list[type[BaseModel]]] = {
         ClientGreeting,
         ServerGreeting,
         *_list_models(offer_channel),
+        HospitalReports,
     ],
 }
 

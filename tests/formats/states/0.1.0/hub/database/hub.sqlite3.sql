@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798771942,'the hub',NULL,1,'6f7d8bd0baee09d25e5dc46f017d2154d4f61b417b3e313da70b87b4e3539308','first admin','admin',NULL,NULL,1806547942,'[]');
-INSERT INTO "api_tokens" VALUES(1798771943,'the hub',NULL,2,'79d0788e12f1bd0e6e9ff6e69160391a697d854f9f8f27db9d79970047f811ad','first auditor','auditor',NULL,NULL,1806547943,'[]');
-INSERT INTO "api_tokens" VALUES(1798771943,'the hub',NULL,3,'0b1163a42602847a8fe0a5e3dfaf6a5bf508f4580bae42c3aac1b24fbbd2a7f4','coordinator','coordinator',NULL,NULL,1806547943,'[]');
+INSERT INTO "api_tokens" VALUES(1798772878,'the hub',NULL,1,'3a5388fb4a8ba75ba9e6688559bec29d42badb566059bb1263b52d7ae3bfdc7d','first admin','admin',NULL,NULL,1806548878,'[]');
+INSERT INTO "api_tokens" VALUES(1798772878,'the hub',NULL,2,'64415e605fdbc7401c3e16e8c8d72212b37cce1f54579233b7cac8e44326adfc','first auditor','auditor',NULL,NULL,1806548878,'[]');
+INSERT INTO "api_tokens" VALUES(1798772878,'the hub',NULL,3,'c258bdbf79c102a993ea455e2020795fab6afa3e03e02cd250e0430488ecad66','coordinator','coordinator',NULL,NULL,1806548878,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798771942,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'63ff74546f2649d19d4b6c9c60691494',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xf406c637b9abc25994b9517ee13d3253d14720061956ddf96a967690808dca2e');
-INSERT INTO "audit_log" VALUES(2,1798771942,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'c592fb00ed8844d09183cc236c845158',NULL,'0xf406c637b9abc25994b9517ee13d3253d14720061956ddf96a967690808dca2e','0x04f001c04e082774a4e27c82f67d8b2ce303e5ca2de965c41eccd1fc87ce0011');
-INSERT INTO "audit_log" VALUES(3,1798771943,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'a7e190c097c4432fa3851d4a92389557',NULL,'0x04f001c04e082774a4e27c82f67d8b2ce303e5ca2de965c41eccd1fc87ce0011','0xc218a0f5df12617977869f589e2f0b045333eaaf6be38d6aa733fa7506b8744c');
-INSERT INTO "audit_log" VALUES(4,1798771943,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'783ee2ee203f45f9b25d96e0cef2d473',NULL,'0xc218a0f5df12617977869f589e2f0b045333eaaf6be38d6aa733fa7506b8744c','0x86bd453eef32f8139f502fbf074ff12fcc7531a15ea27778c841dc5a0d427767');
-INSERT INTO "audit_log" VALUES(5,1798771945,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'e9562ded523c4eec80b242dce6373d68',NULL,'0x86bd453eef32f8139f502fbf074ff12fcc7531a15ea27778c841dc5a0d427767','0xc6d0cf06c98dbb5d72b1051fdf0360e7aaa9615b6244694539d7e1e31ea82847');
+INSERT INTO "audit_log" VALUES(1,1798772878,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'33f0a04b8cf14d2182bfd34584d022f5',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x361a122f5dc68d81e215860387d5acca6ab6cafba0c8d696d36e9d3e6a91789a');
+INSERT INTO "audit_log" VALUES(2,1798772878,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d195836653a14c9b85ce2964f7ec8d22',NULL,'0x361a122f5dc68d81e215860387d5acca6ab6cafba0c8d696d36e9d3e6a91789a','0x5595c3b3d6ba69280610be3f144cd766baa682d7871226f1aa27fe41154b5ca0');
+INSERT INTO "audit_log" VALUES(3,1798772878,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'0628843e8de74085b527c450b53dbfc9',NULL,'0x5595c3b3d6ba69280610be3f144cd766baa682d7871226f1aa27fe41154b5ca0','0x68411d50ed91e3a4c409c0954f4fdab7ad4522d0a9365d3ae624afa69ee3518d');
+INSERT INTO "audit_log" VALUES(4,1798772878,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'4a68ec9d04cb42bcb491c5c0dcc052de',NULL,'0x68411d50ed91e3a4c409c0954f4fdab7ad4522d0a9365d3ae624afa69ee3518d','0x1c79e5027c5fc79de660a4b20743de25d1733b0c1ed41ce347645a926c935eb5');
+INSERT INTO "audit_log" VALUES(5,1798772880,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'6fae9a79a65a4814b104ec3302dd3407',NULL,'0x1c79e5027c5fc79de660a4b20743de25d1733b0c1ed41ce347645a926c935eb5','0x8c3db788e965be033859324f8e9906a83650399c4a461c9788dd118878fd5ca2');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x1373d20dc7c3f1e069a0b1f057e1feba9c9d1ea3ff7175dbf7e68050cd2bd01e');
-INSERT INTO "chain_blocks" VALUES(2,'0x44333e39989eb84335366ac275f6bfa2423f80d9c3a6e037e756a84bfa669cc5');
-INSERT INTO "chain_blocks" VALUES(3,'0x9fa650d07fef2a1ce9db690e54170cfed6054ac229adc18bc018097ef5586e72');
-INSERT INTO "chain_blocks" VALUES(4,'0x0c368972ed639683f5924b14d9cf4e7dbe69c81c2b920d5b5259a8134956cf11');
-INSERT INTO "chain_blocks" VALUES(5,'0xd37da8c72218846cfafca21b62929c30966677fc0c7c1be7bad373c474be8501');
-INSERT INTO "chain_blocks" VALUES(6,'0x2224c7047535ba2a047ce2a8c76511f83a2683ef73c4fee995b948e7ad33ddcf');
-INSERT INTO "chain_blocks" VALUES(7,'0xe3bb8c841527134918c9bb290c8047dc99f73897b71f01966ea689aa11e8d368');
-INSERT INTO "chain_blocks" VALUES(8,'0x5eeb72bc7baa4826fedbcecd73b894cb3f28c537e4b3762aec2a97befd1f88f4');
+INSERT INTO "chain_blocks" VALUES(1,'0x91b1497cbe1473c9267aedc0492d6141076229a2c15de51c1b9b9be1740ad2e7');
+INSERT INTO "chain_blocks" VALUES(2,'0xb07be959a96da1c4a9a6026d19b37949288f4571d8c5c268260097b62bd5e8b8');
+INSERT INTO "chain_blocks" VALUES(3,'0xc61d4d0f279243e70fec57c12c00c891a31197c76d5ffae8608a4c77ebb9ea89');
+INSERT INTO "chain_blocks" VALUES(4,'0x905b96b49e93ab3983201a8c2f0447657a36965a11097a51d7b4cf48d2d5bca5');
+INSERT INTO "chain_blocks" VALUES(5,'0xdd6ebcd9c0c75b03100f21650f36f5dfa8434b8ab1a169571a167e2d1ee5b8cb');
+INSERT INTO "chain_blocks" VALUES(6,'0x689be32b16d2333fb45999c03783f18b5a34d1f5531a587506b39137c50accd9');
+INSERT INTO "chain_blocks" VALUES(7,'0xe37039590c84eced59d4de0bed52a30c320d114433542421501d7f86a759cae4');
+INSERT INTO "chain_blocks" VALUES(8,'0x75712b588658da252627d5d09322a2640cd2783d160ea12e50b603d07dfc2f15');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x5eeb72bc7baa4826fedbcecd73b894cb3f28c537e4b3762aec2a97befd1f88f4','0xe3bb8c841527134918c9bb290c8047dc99f73897b71f01966ea689aa11e8d368',1798771945,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x75712b588658da252627d5d09322a2640cd2783d160ea12e50b603d07dfc2f15','0xe37039590c84eced59d4de0bed52a30c320d114433542421501d7f86a759cae4',1798772880,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x0055Bef5F22f160F0D18613B1d22230BCBB2529A"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x0E42a41F84039EDbF6Ae838647170Bb9BB773Edf"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -203,8 +203,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798771945,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798771945,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x0055Bef5F22f160F0D18613B1d22230BCBB2529A"}');
+INSERT INTO "event_stream" VALUES(1,1798772881,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798772881,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x0E42a41F84039EDbF6Ae838647170Bb9BB773Edf"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -470,21 +470,21 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
+CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
-CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
@@ -492,8 +492,8 @@ CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
 CREATE INDEX ix_evaluations_digest ON evaluations (digest);
-CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
 CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);

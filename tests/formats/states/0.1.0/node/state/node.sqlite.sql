@@ -16,7 +16,7 @@ CREATE TABLE failures (
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-01T02:52:26.040Z');
+INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-01T03:08:01.364Z');
 CREATE TABLE refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
