@@ -71,6 +71,7 @@ nav:
           - how-to/operations.md
           - how-to/task-life-cycle.md
           - how-to/operator-api.md
+          - how-to/notifications.md
           - how-to/console.md
           - how-to/authentication.md
           - how-to/backup.md

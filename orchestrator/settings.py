@@ -14,6 +14,7 @@ from urllib.parse import quote, unquote, urlsplit
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
+from collegium.notifications.notices import DEFAULT_NOTIFY_AFTER_MINUTES, NotifyAfterMinutes, NotifyUrls
 from collegium.system.files import PrivateFileError, read_private
 from collegium.system.privileges import require_root_only
 from collegium.system.settings_file import read_values
@@ -103,8 +104,10 @@ class Settings(BaseSettings):
     """Interval at which the worker checks that a round coordinator is still running."""
     webhook_key_file: Path | None = None
     """Master key for webhook secrets: at least 32 random bytes. If unset, webhooks are disabled."""
-    notify_after_minutes: Annotated[int, Field(ge=0, le=10_080)] = 5
-    """Minutes for which a task may wait for an obstacle before it is reported as stuck."""
+    notify: NotifyUrls = ()
+    """Apprise URLs that are told about pending decisions and stuck tasks. JSON if set in the environment."""
+    notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
+    """Minutes for which a task's obstacle must last before it is reported."""
     audit_epoch_minutes: Annotated[int, Field(ge=1, le=10_080)] = 60
     """Interval at which new audit log rows are anchored on chain."""
     audit_epoch_rows: Annotated[int, Field(ge=1, le=1 << 20)] = 4096
@@ -171,6 +174,11 @@ class Settings(BaseSettings):
         return self.mode == "development"
 
     @property
+    def effective_url(self) -> str:
+        """`public_url`, or its default."""
+        return self.public_url or f"http://{self.host}:{self.port}"
+
+    @property
     def local_url(self) -> str:
         """URL of the API for clients on this machine."""
         host = _connect_host(self.host)
@@ -196,7 +204,7 @@ class Settings(BaseSettings):
         with _attribute_errors_to("ca_file"):
             hub_ca = None if self.ca_file is None else self.ca_file.read_text(errors="replace")
         return AppOptions(
-            public_url=self.public_url or f"http://{self.host}:{self.port}",
+            public_url=self.effective_url,
             limits=limits,
             identity_provider=self._identity_provider(),
             roles=roles,

@@ -170,6 +170,17 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     exit_with_checks(found, as_json)
 
 
+@app.command("test-notify")
+def send_test_notification(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
+    """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
+    from collegium.notifications.destinations import send_test
+    from orchestrator.cli.server import become_hub_user
+
+    with exit_on_error(translate_errors, as_json):
+        settings = become_hub_user()
+    exit_with_checks(send_test(settings.notify, "hub"), as_json)
+
+
 @app.command()
 @exit_on_error()
 @translate_errors()

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 import httpx
 
 from collegium.cli.output import CommandError
+from collegium.notifications.destinations import load_destinations
 from collegium.system.checks import (
     Check,
     check_certificate_validity,
@@ -81,6 +82,7 @@ def run_checks(settings: Settings, config: Path) -> Checks:
         "certificates": partial(_check_certificates, config=config),
         "proxy": _check_proxy,
         "coordinator": _check_coordinator,
+        "notify": _check_notify,
         "ports": _check_running_hub,
     }
     for name, checks in subjects.items():
@@ -89,6 +91,11 @@ def run_checks(settings: Settings, config: Path) -> Checks:
                 yield from checks(settings)
         except CommandError as error:
             yield failed(name, str(error))
+
+
+def _check_notify(settings: Settings) -> Checks:
+    if count := len(load_destinations(settings.notify)):
+        yield ok("notify", f"{count} valid destinations; `collegium hub test-notify` sends them a message")
 
 
 def is_worker_running(settings: Settings) -> bool:

@@ -29,8 +29,8 @@ file given by `--config`, then by `COLLEGIUM_CONFIG`, and otherwise `/etc/colleg
 
 * Relative paths are resolved against the file's folder. Unknown settings are rejected.
 * Environment variables override the file: `COLLEGIUM_RPC_URL` sets `rpc_url`, and so on.
-* Keys and tokens are stored in files that the settings name. `database_url` and `rpc_url` may hold a
-  password, so other users must not read `hub.toml`.
+* Keys and tokens are stored in files that the settings name. `database_url`, `rpc_url` and `notify` may
+  hold a password, so other users must not read `hub.toml`.
 
 """
 

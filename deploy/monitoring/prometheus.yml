@@ -18,3 +18,8 @@ scrape_configs:
   - job_name: collegium-worker
     static_configs:
       - targets: ["127.0.0.1:9464"] # COLLEGIUM_WORKER_METRICS_HOST, COLLEGIUM_WORKER_METRICS_PORT
+  # On a hospital's or a node's machine, scrape its API instead, with a token of the scope read:
+  # - job_name: collegium-hospital
+  #   authorization: {type: Bearer, credentials_file: /etc/prometheus/collegium-token}
+  #   static_configs:
+  #     - targets: ["127.0.0.1:8110"] # a node's API has the port 8111

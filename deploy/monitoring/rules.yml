@@ -36,6 +36,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A model on chain is not the aggregate of its round; the council must void the round
+      # The hub, nodes and hospitals all export this metric.
+      - alert: CollegiumTaskStuck
+        expr: collegium_task_wait_seconds{cause!~"working|scheduled|decision"} > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "Task {{ $labels.task }} waits for {{ $labels.party }} {{ $labels.name }}: {{ $labels.cause }}"
+      - alert: CollegiumDecisionPending
+        expr: collegium_task_wait_seconds{cause="decision"} > 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Task {{ $labels.task }} has waited a day for the decision of {{ $labels.party }} {{ $labels.name }}"
       - alert: CollegiumEndpointFaulty
         expr: collegium_rpc_endpoint_healthy == 0
         for: 5m

@@ -11,7 +11,7 @@ from collegium.database.base import Base, Record
 
 ONLY_ROW = 1
 """The primary key of the lease."""
-SUBJECTS = ("certificates", "coordinator", "disk", "gas", "nodes", "tokens")
+SUBJECTS = ("certificates", "coordinator", "disk", "gas", "nodes", "notifications", "tokens")
 
 
 class Lease(Record):
@@ -49,6 +49,7 @@ def all_tables() -> MetaData:
     """Import every `tables.py` of the hub and return the combined metadata."""
     package = Path(__file__).parents[1]
     import_module("collegium.access.audit_log")
+    import_module("collegium.notifications.tables")
     for file in (*package.glob("*/tables.py"), *package.glob("*/*/tables.py")):
         import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
     return Base.metadata

@@ -1,6 +1,7 @@
 """Prometheus metrics for this process's requests, the database and the artifact store.
 
-Label values come from fixed sets, so a client cannot create new time series.
+Label values come from fixed sets, or from the tasks and networks that the council has admitted, so a
+client cannot create new time series.
 """
 
 import collections
@@ -13,6 +14,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
+from collegium.notifications.metrics import build_wait_gauge
 from collegium.web.errors import ApiError
 from contracts.api.events import DeliveryStatus
 from contracts.api.ledger import IntentStatus
@@ -26,6 +28,8 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
+from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.notices import list_task_news
 from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
@@ -98,7 +102,9 @@ class HubCollector(Collector):
     def collect_database(self) -> Iterator[Metric]:
         """Yield the metrics that come from the database."""
         with self.database.read() as unit:
-            yield from _database_metrics(unit, self.clock.now_unix_s())
+            consortium = Consortium(unit, self.clock)
+            yield from _database_metrics(unit, consortium.now_unix_s)
+            yield build_wait_gauge(list_task_news(consortium), consortium.now_unix_s)
 
     def collect_store(self) -> Iterator[Metric]:
         """Yield the artifact store's usage. It is cached for a minute, because counting visits every file."""

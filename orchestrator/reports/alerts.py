@@ -21,6 +21,7 @@ from orchestrator.reports.consortium import Consortium
 from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.rounds.comments import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
+from orchestrator.tasks.lifecycle import load_reported_decisions
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal
 from orchestrator.webhooks.tables import Delivery, Subscription
@@ -119,6 +120,7 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         is_own = fault.node == reader.node
         if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in commented:
             yield Alert.from_source(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
+    decided = load_reported_decisions(consortium.unit, reader.node) if reader.node and ongoing else {}
     for task in ongoing:
         if task.status == "paused":
             yield Alert(kind="paused", task=task.task)
@@ -132,6 +134,7 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         if (
             reader.node
             and not has_responded
+            and task.task not in decided
             and any(each.node == reader.node for each in consortium.requested_networks(task))
         ):
             yield Alert(kind="approval_requested", task=task.task, since_unix_s=task.created_unix_s)

@@ -41,6 +41,7 @@ from orchestrator.worker.housekeeping import delete_expired_rows
 from orchestrator.worker.idle import IdleSchedule
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
+from orchestrator.worker.notifications import HubNotifications
 from orchestrator.worker.reconciler.service import Reconciler
 from orchestrator.worker.retention import RetentionService
 from orchestrator.worker.waits import WaitTracker
@@ -75,6 +76,7 @@ class Worker:
         audit_check: Periodically verifies the audit log.
         artifacts: The store from which new task specs are read.
         waits: Stores what each task waits for.
+        notifications: Tells people about pending decisions and stuck tasks.
         idle: Skips iterations while nothing happens.
     """
 
@@ -93,6 +95,7 @@ class Worker:
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
     waits: WaitTracker | None = None
+    notifications: HubNotifications | None = None
     idle: IdleSchedule | None = None
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
@@ -101,7 +104,7 @@ class Worker:
     def run(self, stop: threading.Event) -> None:
         """Repeat the hub's background work (``run_once``) until ``stop`` is set.
 
-        Errors are logged and retried with backoff, not raised. On exit, closes the coordinator and webhook
+        Errors are logged and retried with backoff, not raised. On exit, closes the background
         threads and releases the lease, so that a standby worker can take over.
         """
         failures, interval_s = 0, self.poll_s
@@ -130,6 +133,8 @@ class Worker:
             self.coordinators.close()
         if self.webhooks is not None:
             self.webhooks.close()
+        if self.notifications is not None:
+            self.notifications.close()
         if self.lease is not None:
             with suppress(DatabaseUnavailableError):  # the lease expires on its own
                 self.lease.release()
@@ -138,8 +143,8 @@ class Worker:
         """Run one iteration of the hub's background work, unless another worker is the active one.
 
         An iteration indexes the chain, queues and sends the contract calls that are due, starts round
-        coordinators, updates the tasks' waits and delivers webhooks. Periodically it also checks the RPC
-        endpoints and the audit log, and deletes expired rows and artifacts.
+        coordinators, updates the tasks' waits and sends webhooks and notifications. Periodically it also
+        checks the RPC endpoints and the audit log, and deletes expired rows and artifacts.
 
         Returns:
             Whether a contract call was queued, in which case the next iteration should follow soon.
@@ -190,6 +195,8 @@ class Worker:
             self.waits.run_once(self.reconciler.seats)
         if self.webhooks is not None:
             self.webhooks.run_once()
+        if self.notifications is not None:
+            self.notifications.run_once()
 
     def _decide(self) -> bool:
         announce_forged_rounds(self.outbox.database, self.outbox.clock)
@@ -214,6 +221,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
 
     Raises:
         SettingsError: A required setting is missing or invalid.
+        InvalidSettingsError: Apprise cannot use an entry of `notify`.
         InvalidDeploymentError: The deployment file is invalid.
         ChainKeyError: The relayer's key cannot be read.
     """
@@ -233,6 +241,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
     outlet = load_webhook_config(settings)
     receivers = lease.with_check(outlet.receivers, "post")
     artifacts, retention_s = open_artifacts(settings), settings.artifact_retention_days * DAY_S
+    stuck_after_s = 60 * settings.notify_after_minutes
     return Worker(
         indexer=Indexer(
             database,
@@ -262,7 +271,10 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         retention=RetentionService(database, artifacts, clock, retention_s),
         audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=artifacts,
-        waits=WaitTracker(database, clock, 60 * settings.notify_after_minutes),
+        waits=WaitTracker(database, clock, stuck_after_s),
+        notifications=HubNotifications(
+            settings.notify, database, clock, settings.effective_url, stuck_after_s
+        ),
         # Only an iteration renews the lease.
         idle=IdleSchedule(database, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )

@@ -31,7 +31,7 @@ from orchestrator.tasks.tables import WaitRecord
 
 INTERVAL_S = 2
 OVERDUE_S = 45
-"""How long the hub, the chain or a node may take for a step that needs no work at a hospital."""
+"""How long the hub or the chain may take for its next step."""
 
 _HOSPITAL_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 _ABSENCE_CAUSES: dict[str, WaitCause | None] = {
@@ -223,8 +223,13 @@ def _find_round_obstacles(
 
 def _find_own_cause(waits: Iterable[Wait]) -> WaitCause | None:
     """Return the obstacle that a network reports about itself. Those of its hospitals are not passed on."""
-    own = (each.cause for each in waits if each.party == "network")
-    return next((each for each in own if each not in (*EXPECTED_CAUSES, "decision")), None)
+    for each in waits:
+        if each.party == "network" and each.cause not in (*EXPECTED_CAUSES, "decision"):
+            return each.cause
+        if each.party == "chain":
+            # Its node cannot read the chain, which is no outage for the others.
+            return "failed"
+    return None
 
 
 def _find_reported_cause(report: NetworkTask) -> WaitCause | None:
@@ -263,7 +268,7 @@ def _find_missing_seats(
         elif not readiness.is_online(part.node):
             yield _Found("network", "not_connected", part.node)
         else:
-            yield _find_unsigned_cause(part, now_unix_s)
+            yield _Found("network", _find_unsigned_cause(part), part.node)
 
 
 def _find_signed_cause(
@@ -284,12 +289,11 @@ def _find_signed_cause(
     return None
 
 
-def _find_unsigned_cause(part: NetworkPartResponse, now_unix_s: int) -> _Found:
+def _find_unsigned_cause(part: NetworkPartResponse) -> WaitCause:
     """Return why a network whose operator has approved has no approval on chain."""
     if cause := _find_own_cause(part.waits):
-        return _Found("network", cause, part.node)
-    hospitals = [each for each in part.hospitals or () if each.state != "refused"]
-    if not hospitals or any(each.state != "ready" or each.obstacle for each in hospitals):
-        return _Found("network", "too_few_hospitals", part.node)
-    ready_unix_s = max(part.since_unix_s or 0, *(each.since_unix_s for each in hospitals))
-    return _Found("network", "overdue" if now_unix_s >= ready_unix_s + OVERDUE_S else "working", part.node)
+        return cause
+    is_signing = any((each.party, each.cause) == ("network", "working") for each in part.waits)
+    states = {each.state for each in part.hospitals or ()} - {"refused"}
+    is_ready = states == {"ready"} and not any(each.party == "hospital" for each in part.waits)
+    return "working" if is_signing or is_ready else "hospitals_not_ready"

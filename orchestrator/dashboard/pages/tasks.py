@@ -28,7 +28,7 @@ from orchestrator.reports.consortium import Consortium
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import load_progress
 from orchestrator.rounds.absences import build_absences, load_absence_notes
-from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.comments import CommentRequest, CommentService
 from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.lifecycle import load_parts, redact_part
@@ -121,11 +121,12 @@ def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
         return f"/tasks/{task}/approval"
 
     with ctx.read_consortium() as consortium:
-        found, refusals = consortium.task(task), load_comments(consortium.unit, ctx.session, [(task, 0)])
+        found = consortium.task(task)
+        parts = load_parts(consortium.unit, require_task(consortium.unit, task))
         seats = consortium.count_requested_seats(found)
-    refusal = next(iter(refusals), None)
+    own = next((redact_part(each, ctx.session) for each in parts if each.node == node), None)
     return ctx.handle_form(
-        "tasks/approval", decline, task=found, refusal=refusal, seats=seats, **load_spec_context(ctx, found)
+        "tasks/approval", decline, task=found, own=own, seats=seats, **load_spec_context(ctx, found)
     )
 
 

@@ -270,7 +270,7 @@ alert-audit = Integritätsprüfung des Audit-Logs fehlgeschlagen
 alert-audit-detail = Das Problem liegt bei Eintrag { $n }.
 alert-maintenance = Der Hub benötigt Wartung
 alert-maintenance-detail = Details: { $detail }
-alert-stalled = { $task } kommt nicht voran
+alert-stalled = { $task } wird aufgehalten
 alert-stalled-detail = { $detail } Seit { $since }.
 alert-coordinator = Der Koordinator für Runde { $round } von { $task } ist ausgefallen
 alert-coordinator-detail = Der Hub startet ihn neu. { $detail }
@@ -346,7 +346,7 @@ summary-training = { $n ->
         [one] 1 Klinikverbund trainiert
        *[other] { $n } Klinikverbünde trainieren
     } ein gemeinsames Modell. Patientendaten bleiben in den Kliniken.
-summary-stalled = Keine Runde kommt voran.
+summary-stalled = Jede offene Runde wird aufgehalten.
 summary-idle = Derzeit läuft keine Runde.
 summary-no-task = Noch keine Aufgaben.
 summary-no-network = Noch ist kein Verbund beigetreten.
@@ -983,6 +983,7 @@ decline-hint = Sichtbar für Administratoren und Auditoren des Konsortiums, nich
 decline = Ablehnen
 summary-approval-requested = <strong>Ihre Kliniken würden ein Modell mit ihren Datensätzen trainieren und Vorschläge anderer Verbünde bewerten.</strong> Keine Datensätze verlassen die Kliniken.
 summary-approval-approved = <strong>Ihr Verbund hat dieser Aufgabe zugestimmt.</strong>
+summary-approval-signing = <strong>Ihr Verbund hat der Aufgabe zugestimmt.</strong> Sein Node signiert, sobald die Kliniken bereit sind.
 summary-approval-declined = <strong>Sie haben diese Aufgabe abgelehnt.</strong> Sie können später noch zustimmen.
 summary-approval-over = <strong>Diese Aufgabe ist beendet.</strong> Es ist nichts zu tun.
 
@@ -1017,7 +1018,7 @@ summary-tasks-running = <strong>{ $n ->
 summary-tasks-waiting = { $n ->
         [one] 1 Aufgabe ist pausiert oder wartet
        *[other] { $n } Aufgaben sind pausiert oder warten
-    } auf Zustimmungen.
+    }.
 summary-tasks-over = { $n ->
         [one] 1 Aufgabe ist
        *[other] { $n } Aufgaben sind
@@ -1047,7 +1048,8 @@ available-data = Verfügbare Daten
 held-out = Validierung
 patients = Personen
 statistics-hint = Laut den Verbünden. Jede Klinik rundet ab und meldet für kleine Gruppen 0; mit Differential Privacy fügt sie stattdessen Rauschen hinzu.
-statistics-missing = Verbünde ohne Zahlen: { $n } von { $total }. Bitten Sie deren Betreiber um diesen Befehl:
+statistics-missing = Verbünde ohne Zahlen: { $n } von { $total }. Jeder Node fragt seine Kliniken und meldet die Zahlen, sobald sie entschieden haben.
+statistics-asking = Fragt seine Kliniken
 from-scratch = Keines (von Grund auf trainiert)
 inputs = Eingaben
 plugin = Plug-in
@@ -1207,6 +1209,7 @@ wait-paused = { $who } hat die Arbeit pausiert.
 wait-too_few_hospitals = { $who } hat zu wenige Kliniken, die bereit sind.
 wait-too_few_networks = { $who } muss weitere Verbünde aufnehmen oder die Aufgabe beenden, weil zu wenige teilnehmen können.
 wait-refused = { $who } hat abgelehnt.
+wait-hospitals_not_ready = { $who } hat zugestimmt und wartet auf die eigenen Kliniken.
 wait-notice_period = { $who } ist erst zu kurz Mitglied, um teilzunehmen.
 wait-no_collateral = { $who } hat keine ausreichende Sicherheitsleistung hinterlegt.
 wait-no_gas = { $who } kann die Transaktionen einer Runde nicht bezahlen.
@@ -1452,7 +1455,7 @@ summary-task-waiting = <strong>{ $n ->
     } teilnehmen, bevor eine Runde starten kann.</strong>
 summary-task-round = Runde { $n } von { $total } läuft (Phase: { $phase }).
 summary-task-scheduled = Die Aufgabe startet automatisch am { $time }.
-summary-task-stalled = <strong>Die Aufgabe kommt nicht voran.</strong>
+summary-task-stalled = <strong>Die Aufgabe wird aufgehalten.</strong>
 summary-task-running = Die nächste Runde startet automatisch.
 summary-task-paused = Die Aufgabe ist nach { $n } von { $total } Runden pausiert, bis der Rat sie fortsetzt.
 summary-task-ending = Der Rat hat die Aufgabe beendet. Ihre letzte Runde ist noch offen.

@@ -270,7 +270,7 @@ alert-audit = The audit log failed its integrity check
 alert-audit-detail = The problem is at entry { $n }.
 alert-maintenance = The hub needs maintenance
 alert-maintenance-detail = Details: { $detail }
-alert-stalled = { $task } is not making progress
+alert-stalled = { $task } is held up
 alert-stalled-detail = { $detail } Since { $since }.
 alert-coordinator = The coordinator for round { $round } of { $task } has stopped
 alert-coordinator-detail = The hub will restart it. { $detail }
@@ -346,7 +346,7 @@ summary-training = { $n ->
         [one] 1 hospital network is
        *[other] { $n } hospital networks are
     } training a shared model. Patient records stay in the hospitals.
-summary-stalled = No round is making progress.
+summary-stalled = Every open round is held up.
 summary-idle = No round is running.
 summary-no-task = No tasks yet.
 summary-no-network = No network has joined yet.
@@ -986,6 +986,7 @@ decline-hint = Visible to the consortium's administrators and auditors, but not 
 decline = Decline
 summary-approval-requested = <strong>Your hospitals would train a model on their records and score other networks' proposals.</strong> No records leave the hospitals.
 summary-approval-approved = <strong>Your network has approved this task.</strong>
+summary-approval-signing = <strong>Your network has approved this task.</strong> Its node signs once the hospitals are ready.
 summary-approval-declined = <strong>You have declined this task.</strong> You can still approve it later.
 summary-approval-over = <strong>This task has ended.</strong> No action is needed.
 
@@ -1020,7 +1021,7 @@ summary-tasks-running = <strong>{ $n ->
 summary-tasks-waiting = { $n ->
         [one] 1 task is
        *[other] { $n } tasks are
-    } paused or awaiting approvals.
+    } paused or waiting.
 summary-tasks-over = { $n ->
         [one] 1 task has
        *[other] { $n } tasks have
@@ -1050,7 +1051,8 @@ available-data = Available data
 held-out = Held out
 patients = Patients
 statistics-hint = As reported by the networks. Each hospital rounds down and reports 0 for small groups, or adds noise if the task has differential privacy.
-statistics-missing = Networks without counts: { $n } of { $total }. Ask their operators to run:
+statistics-missing = Networks without counts: { $n } of { $total }. Each node asks its hospitals, and reports once they have decided.
+statistics-asking = Asking its hospitals
 from-scratch = None (trained from scratch)
 inputs = Inputs
 plugin = Plugin
@@ -1210,6 +1212,7 @@ wait-paused = { $who } has paused the work.
 wait-too_few_hospitals = { $who } has too few hospitals that are ready.
 wait-too_few_networks = { $who } must admit more networks or cancel the task, because too few are left to take part.
 wait-refused = { $who } has refused.
+wait-hospitals_not_ready = { $who } has approved, and waits for its hospitals.
 wait-notice_period = { $who } was admitted too recently to take part.
 wait-no_collateral = { $who } has not deposited enough collateral.
 wait-no_gas = { $who } cannot pay for a round's transactions.
@@ -1455,7 +1458,7 @@ summary-task-waiting = <strong>{ $n ->
     } must participate before a round can start.</strong>
 summary-task-round = Round { $n } of { $total } is in progress (phase: { $phase }).
 summary-task-scheduled = The task starts automatically on { $time }.
-summary-task-stalled = <strong>The task is not making progress.</strong>
+summary-task-stalled = <strong>The task is held up.</strong>
 summary-task-running = The next round starts automatically.
 summary-task-paused = The task is paused after { $n } of { $total } rounds, until the council unpauses it.
 summary-task-ending = The council has cancelled the task. Its last round is still open.

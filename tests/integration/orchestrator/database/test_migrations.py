@@ -27,6 +27,7 @@ SCHEMAS = {
     "0110": "93882798accce07d",
     "0111": "e99a7b80073e518b",
     "0112": "2dc51925324a640c",
+    "0113": "x",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -88,7 +89,7 @@ def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, database
         connection.exec_driver_sql("ALTER TABLE spec_metadata ADD COLUMN early_stopping JSON")
         for table in (
             *("round_aggregates", "template_statistics", "validation_reports", "validations"),
-            *("task_reports", "task_waits"),
+            *("task_reports", "task_waits", "sent_notices"),
         ):
             connection.exec_driver_sql(f"DROP TABLE {table}")
         connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")

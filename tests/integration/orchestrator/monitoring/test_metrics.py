@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import httpx
 import pytest
@@ -18,6 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from sqlalchemy import delete
 
 from collegium.web.errors import DatabaseUnavailableError
+from contracts.api.lifecycle import WaitCause
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -271,6 +272,7 @@ def test_rules_and_dashboard_query_only_existing_metrics(rig: Rig) -> None:
     ] + own
     # A freshly started app has served few requests; the label's other values are a closed set.
     closed = {"collegium_http_requests_total": {f"{hundreds}xx" for hundreds in range(1, 6)}}
+    causes = set(get_args(WaitCause))
     for where, query in queries():
         selectors = parse_selectors(query)
         assert selectors, where
@@ -284,6 +286,9 @@ def test_rules_and_dashboard_query_only_existing_metrics(rig: Rig) -> None:
                 values = {each.labels[label] for each in series}
                 if label == "status":
                     values |= closed.get(selector.metric, set())
+                if label == "cause":
+                    assert set(wanted.split("|")) <= causes, where
+                    continue
                 pattern = wanted if operator in ("=~", "!~") else re.escape(wanted)
                 assert any(re.fullmatch(pattern, each) for each in values), f"{where}: {label} {wanted}"
 

@@ -87,17 +87,25 @@ def test_each_network_is_awaited_for_its_own_reason_until_enough_have_signed(
     assert hub.waits() == {"Birs decision", "Cassarate decision", "Doubs decision"}
     hub.report(BIRS, "approved", {"East": "ready", "West": "approved no_records"})
     hub.report(CASSARATE, "refused", {})
-    assert hub.waits() == {"Birs too_few_hospitals", "Doubs decision"}
+    assert hub.waits() == {"Birs hospitals_not_ready", "Doubs decision"}
+    overviews = [hub.client(node).get("/v1/overview").json() for node in (BIRS, CASSARATE, DOUBS)]
+    assert [len(each["decisions"]) for each in overviews] == [0, 0, 1], "only Doubs is still asked"
+    assert (
+        "approval-declined"
+        in signed_in_client(scenario, hub.app, "operator", CASSARATE).get("/tasks/1/approval").text
+    )
     assert [each.decision for each in hub.read().networks] == ["ready", "approved", "refused", "offered"]
 
     assert hub.client(DOUBS).put(f"/v1/tasks/1/refusals/{DOUBS}", json={"reason": "No data"}).is_success
     refusals = {"council too_few_networks", "Cassarate refused", "Doubs refused"}
-    assert hub.waits() == {"Birs too_few_hospitals", *refusals}
+    assert hub.waits() == {"Birs hospitals_not_ready", *refusals}
     assert [hub.read(node).networks[3].reason for node in (None, DOUBS, BIRS)] == ["No data", "No data", None]
 
     hub.report(DOUBS, "approved", {"East": "ready", "West": "refused"})
-    assert hub.waits() == {"Birs too_few_hospitals", "Doubs working"}
-    assert hub.waits(OVERDUE_S) == {"Birs too_few_hospitals", "Doubs overdue"}
+    assert hub.waits() == {"Birs hospitals_not_ready", "Doubs working"}
+    no_chain = {"party": "chain", "cause": "not_connected", "since_unix_s": 1}
+    hub.report(DOUBS, "approved", {"East": "ready"}, waits=[no_chain])
+    assert hub.waits() == {"Birs hospitals_not_ready", "Doubs failed"}
     for node in (BIRS, DOUBS):
         scenario.approve(node)
     assert hub.waits() == {"hub working"}

@@ -1,0 +1,1 @@
+"""Notifications and metrics that tell people when it is their turn, or when a task is stuck."""

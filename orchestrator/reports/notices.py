@@ -1,0 +1,46 @@
+"""The hub's notices for its admins and the council: their pending decisions, and the tasks that are stuck."""
+
+from collegium.notifications.notices import Notice, TaskNews, list_task_notices, quote_name
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.reports.alerts import build_overview
+from orchestrator.reports.consortium import Consortium
+from orchestrator.tasks.lifecycle import build_wait
+from orchestrator.web.access.principal import Principal
+
+_ADMIN = Principal("notifications", "admin", 0)
+
+
+def list_task_news(consortium: Consortium) -> list[TaskNews]:
+    """Return the waits of each task that has not ended."""
+    names = consortium.unit[NameRepository].names()
+    return [
+        TaskNews(task.task, task.name, [build_wait(each, names) for each in waits])
+        for task in consortium.tasks.values()
+        if (waits := consortium.waits(task))
+    ]
+
+
+def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) -> list[Notice]:
+    """Return the notices that apply now.
+
+    Args:
+        consortium: The current state.
+        public_url: The hub's URL, for links to the dashboard.
+        stuck_after_s: The age at which an obstacle is reported.
+    """
+    notices = []
+    for each in build_overview(consortium, _ADMIN).decisions:
+        match each.kind:
+            case "action":
+                text = f"A governance action ({each.detail}) awaits the council's signatures"
+                path = f"council/{each.subject}"
+            case "enrolment":
+                text = f"The network {quote_name(each.subject or '')} awaits the approval of its enrolment"
+                path = f"enrolments/{each.number}"
+            case "withdrawal":
+                text = f"A withdrawal of consent in task {each.task} awaits a remedy"
+                path = f"withdrawals/{each.number}"
+            case _:
+                continue
+        notices.append(Notice(path, f"{text}: {public_url}/{path}"))
+    return notices + list_task_notices(list_task_news(consortium), consortium.now_unix_s, stuck_after_s)
