@@ -15,6 +15,7 @@ from pydantic import BaseModel, ConfigDict, StrictBool
 from collegium.cli.output import print_status
 from collegium.machine.api.app import DoctorReport, Health, Id, MachineApi
 from collegium.machine.api.jobs import ProgressCallback
+from collegium.machine.api.notifications import NotifySettings
 from collegium.machine.api.routing import (
     FILE_RESPONSE,
     Context,
@@ -23,6 +24,7 @@ from collegium.machine.api.routing import (
 )
 from collegium.machine.api.store import ApiStore, Job
 from collegium.machine.errors import ConflictError, NotFoundError
+from collegium.notifications.notices import TaskNews
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import all_pass
 from collegium.system.sandbox import Sandbox
@@ -309,12 +311,34 @@ def _read_health(file: Path) -> Health:
     return Health(overview.problems, versions, overview.certificate_expires_unix_s)
 
 
+def _read_tasks(file: Path) -> list[TaskNews]:
+    node = Node.load(file)
+    return [
+        TaskNews(
+            each.task or each.spec_digest,
+            each.name,
+            each.waits,
+            "awaits your decision" if each.state == "offered" else None,
+            ("network", node.config.network_name),
+        )
+        for each in node.list_tasks()
+    ]
+
+
+def _read_notify_settings(file: Path) -> NotifySettings:
+    config = Node.load(file).config
+    sender = f"network {config.network_name or config.address}"
+    return NotifySettings(sender, config.notify, config.notify_after_minutes)
+
+
 API = MachineApi(
     "Collegium node",
     (read, operate, policy),
     _configure,
     _read_startup_settings,
     _read_health,
+    _read_tasks,
+    _read_notify_settings,
     _revoke_unlisted,
     run_in_background=serve_invites,
 )

@@ -14,7 +14,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from collegium.notifications.metrics import build_wait_gauge
+from collegium.notifications.metrics import WaitCollector
 from collegium.web.errors import ApiError
 from contracts.api.events import DeliveryStatus
 from contracts.api.ledger import IntentStatus
@@ -104,7 +104,7 @@ class HubCollector(Collector):
         with self.database.read() as unit:
             consortium = Consortium(unit, self.clock)
             yield from _database_metrics(unit, consortium.now_unix_s)
-            yield build_wait_gauge(list_task_news(consortium), consortium.now_unix_s)
+            yield from WaitCollector(list_task_news(consortium), consortium.now_unix_s).collect()
 
     def collect_store(self) -> Iterator[Metric]:
         """Yield the artifact store's usage. It is cached for a minute, because counting visits every file."""

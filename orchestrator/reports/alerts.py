@@ -21,7 +21,8 @@ from orchestrator.reports.consortium import Consortium
 from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.rounds.comments import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
-from orchestrator.tasks.lifecycle import load_reported_decisions
+from orchestrator.rounds.tables import Comment
+from orchestrator.tasks.tables import TaskReport
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal
 from orchestrator.webhooks.tables import Delivery, Subscription
@@ -47,9 +48,10 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
     An operator gets the decisions that its network has to make; other callers get those for admins.
     """
     statuses = load_statuses(consortium.unit, reader.node) if may(reader, "list_sites") else {}
+    stored, decided = _load_stored(consortium, reader)
     found = [
-        *_find_stored_alerts(consortium, reader),
-        *_find_task_alerts(consortium, reader),
+        *stored,
+        *_find_task_alerts(consortium, reader, decided),
         *(() if reader.node else build_signature_alerts(consortium)),
     ]
     for node, status in statuses.items():
@@ -96,7 +98,7 @@ def find_network_problems(
     return found
 
 
-def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Alert]:
+def _find_task_alerts(consortium: Consortium, reader: Principal, decided: set[int]) -> Iterator[Alert]:
     now_unix_s, head = consortium.now_unix_s, consortium.chain.last_block()
     ongoing = [task for task in consortium.tasks.values() if task.status in ("active", "paused")]
     # Some chains produce no blocks while idle, so silence matters only during a round.
@@ -109,9 +111,7 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         for each in (consortium.chain.newest_faults(_MAX_FAULTS) if has_money else ())
         if each.fine and not each.fine.is_waived and now_unix_s < each.fine.appeal_until_unix_s
     ]
-    about = {(each.task, each.round) for each, _ in fined} | {
-        (task.task, 0) for task in ongoing if reader.node
-    }
+    about = {(each.task, each.round) for each, _ in fined}
     commented = {
         (each.kind, each.task, each.round, each.node)
         for each in load_comments(consortium.unit, reader, about)
@@ -120,7 +120,6 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         is_own = fault.node == reader.node
         if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in commented:
             yield Alert.from_source(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
-    decided = load_reported_decisions(consortium.unit, reader.node) if reader.node and ongoing else {}
     for task in ongoing:
         if task.status == "paused":
             yield Alert(kind="paused", task=task.task)
@@ -130,11 +129,10 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         elif not task.forged_round and (obstacles := consortium.obstacles(task)):
             oldest = obstacles[0]
             yield Alert.from_source(oldest, kind="stalled", node=oldest.node or None, detail=oldest.cause)
-        has_responded = reader.node in task.approved or ("declined", task.task, 0, reader.node) in commented
+        has_responded = reader.node in task.approved or task.task in decided
         if (
             reader.node
             and not has_responded
-            and task.task not in decided
             and any(each.node == reader.node for each in consortium.requested_networks(task))
         ):
             yield Alert(kind="approval_requested", task=task.task, since_unix_s=task.created_unix_s)
@@ -159,8 +157,11 @@ def build_signature_alerts(consortium: Consortium) -> Iterator[Alert]:
             )
 
 
-def _find_stored_alerts(consortium: Consortium, reader: Principal) -> Iterator[Alert]:
-    """Collect the alerts from the hub's small tables in a single query."""
+def _load_stored(consortium: Consortium, reader: Principal) -> tuple[list[Alert], set[int]]:
+    """Return the alerts in the hub's small tables, and the tasks that the caller's network has decided on.
+
+    Needs a single query.
+    """
     runs, deliveries = FlowerRunRecord, Delivery
     newest_runs = select(func.max(runs.id)).where(runs.task.in_(consortium.open_rounds)).group_by(runs.task)
     newest_tried = (
@@ -197,10 +198,18 @@ def _find_stored_alerts(consortium: Consortium, reader: Principal) -> Iterator[A
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
         _row("maintenance", subject=AlertRecord.subject, detail=AlertRecord.message),
+        _row("decided", task=Comment.task).where(Comment.node == reader.node, Comment.kind == "declined"),
+        _row("decided", task=TaskReport.task).where(
+            TaskReport.node == reader.node, TaskReport.report["decision"].as_string() != "offered"
+        ),
     )
+    alerts, decided = [], set()
     for row in consortium.unit.execute(query).mappings():
-        if row["kind"] != "coordinator" or consortium.open_rounds[row["task"]].round == row["round"]:
-            yield Alert.model_validate(dict(row))
+        if row["kind"] == "decided":
+            decided.add(row["task"])
+        elif row["kind"] != "coordinator" or consortium.open_rounds[row["task"]].round == row["round"]:
+            alerts.append(Alert.model_validate(dict(row)))
+    return alerts, decided
 
 
 def _row(kind: str, **columns: Any) -> Select[*tuple[Any, ...]]:

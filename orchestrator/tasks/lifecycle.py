@@ -182,12 +182,6 @@ def load_reports(unit: UnitOfWork, spec_digest: str, task: int) -> dict[str, Tas
     return {row.node: row for row in unit.scalars(query)}
 
 
-def load_reported_decisions(unit: UnitOfWork, node: str) -> dict[int, Decision]:
-    """Return the decisions that a network's node has reported, by task number."""
-    query = select(TaskReport.task, TaskReport.report["decision"].as_string()).where(TaskReport.node == node)
-    return {task: decision for task, decision in unit.execute(query) if decision != "offered"}
-
-
 def redact_part(part: NetworkPartResponse, reader: Principal) -> NetworkPartResponse:
     """Remove a network's hospitals, its own waits and its reason unless the caller may read them."""
     is_inside = reader.node in (None, part.node)

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Self
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, TypeAdapter, ValidationError, model_validator
 
 from collegium.http.proxies import ProxyUrl
+from collegium.notifications.notices import DEFAULT_NOTIFY_AFTER_MINUTES, NotifyAfterMinutes, NotifyUrls
 from collegium.system.api_settings import ApiSettings
 from collegium.system.settings_file import InvalidSettingsError, read_settings
 from contracts.api.base import Name
@@ -93,6 +94,10 @@ class NodeConfig(BaseModel):
     """Host names and domains that are reached without the proxy."""
     api: Annotated[ApiSettings | None, Field(examples=[{"port": 8111}])] = None
     """The address of the REST API. If unset, none is served."""
+    notify: NotifyUrls = ()
+    """Apprise URLs that are told when it is your turn, or a task is stuck. The API sends the messages."""
+    notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
+    """Minutes for which a task's obstacle must last before it is reported."""
     network: dict[str, Any] = {}
     _file: Path = PrivateAttr()
 
@@ -132,7 +137,14 @@ class NodeConfig(BaseModel):
     def hash_startup_settings(self) -> str:
         """Return a hash of the settings that a running node does not reload."""
         reloaded = {"allowed_bundles", "api", "ca_folder", "key_file", "network"}
+        reloaded |= {"notify", "notify_after_minutes"}
         return sha256_digest(self.model_dump_json(exclude=reloaded).encode())
+
+    @model_validator(mode="after")
+    def _notify_needs_api(self) -> Self:
+        if self.notify and self.api is None:
+            raise ValueError("notify requires `api`, whose process sends the messages")
+        return self
 
     @model_validator(mode="after")
     def _key_needs_tls(self) -> Self:

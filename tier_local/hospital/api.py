@@ -23,6 +23,7 @@ from pydantic import BaseModel, ConfigDict, Field, StrictBool
 from collegium.cli.output import CommandError, bad_input
 from collegium.machine.api.app import DoctorReport, Health, MachineApi
 from collegium.machine.api.jobs import Operation, ProgressCallback
+from collegium.machine.api.notifications import NotifySettings
 from collegium.machine.api.routing import (
     FILE_BODY,
     FILE_RESPONSE,
@@ -57,6 +58,7 @@ from tier_local.evaluation.results import Evaluation
 from tier_local.files import mmap_file
 from tier_local.hospital import console
 from tier_local.hospital.datasets import Registration, Waiver
+from tier_local.hospital.news import list_task_news
 from tier_local.hospital.operations import (
     EXPORT_FILE,
     DatasetSummary,
@@ -627,11 +629,18 @@ def _read_health(file: Path) -> Health:
     return Health(status.problems, {status.name: version}, status.certificate_expires_unix_s)
 
 
+def _read_notify_settings(file: Path) -> NotifySettings:
+    settings = Hospital.load(file).settings
+    return NotifySettings(f"hospital {settings.name}", settings.notify, settings.notify_after_minutes)
+
+
 API = MachineApi(
     "Collegium hospital",
     (read_or_review, read, emergency, operate_or_review, operate, policy_or_review, policy, console.router),
     _configure,
     Hospital.load,
     _read_health,
+    lambda file: list_task_news(Hospital.load(file)),
+    _read_notify_settings,
     has_reviewers=True,
 )

@@ -198,6 +198,18 @@ def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: J
     exit_with_checks(found, as_json)
 
 
+@app.command("test-notify")
+def send_test_notification(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
+    from collegium.http.proxies import apply_proxy_settings
+    from collegium.notifications.destinations import send_test
+
+    with exit_on_error(translate_errors, as_json):
+        settings = open_hospital(config).settings
+    apply_proxy_settings(settings.proxy_url, settings.no_proxy)
+    exit_with_checks(send_test(settings.notify, f"hospital {settings.name}"), as_json)
+
+
 @app.command()
 def start(
     only: Annotated[HospitalPart | None, typer.Option(help="Run only this part.")] = None,

@@ -10,6 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_valida
 
 from collegium.cli.output import bad_input
 from collegium.http.proxies import ProxyUrl, adopt_service_proxy, apply_proxy_settings
+from collegium.notifications.notices import DEFAULT_NOTIFY_AFTER_MINUTES, NotifyAfterMinutes, NotifyUrls
 from collegium.system.api_settings import ApiSettings
 from collegium.system.files import atomic_write, locked_folder
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
@@ -95,7 +96,17 @@ class HospitalSettings(BaseModel):
     """Host names and domains that are reached without the proxy."""
     api: Annotated[ApiSettings | None, Field(examples=[{"port": 8110}])] = None
     """The address of the REST API. If unset, none is served."""
+    notify: NotifyUrls = ()
+    """Apprise URLs that are told when it is your turn, or a task is stuck. The API sends the messages."""
+    notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
+    """Minutes for which a task's obstacle must last before it is reported."""
     workers: WorkerSettings | None = None
+
+    @model_validator(mode="after")
+    def _notify_needs_api(self) -> Self:
+        if self.notify and self.api is None:
+            raise ValueError("notify requires `api`, whose process sends the messages")
+        return self
 
     @model_validator(mode="after")
     def _check_workers(self) -> Self:

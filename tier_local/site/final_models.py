@@ -46,6 +46,11 @@ def store_final_model(
         sync_folder(folder)
 
 
+def has_final_model(state_folder: Path, spec_digest: str) -> bool:
+    """Return whether a model has arrived for a task, without opening it."""
+    return os.path.lexists(state_folder / FINAL_MODELS_FOLDER / f"{spec_digest}.safetensors")
+
+
 def iter_final_model(state_folder: Path, spec: TaskSpec) -> Iterator[bytes]:
     """Yield the chunks of a task's delivered model, unvalidated.
 

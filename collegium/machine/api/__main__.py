@@ -18,8 +18,10 @@ import uvicorn
 
 from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.machine.api.app import MachineApi, create_app
+from collegium.machine.api.notifications import start_notifier
 from collegium.machine.api.store import ApiStore
 from collegium.machine.errors import translate_errors
+from collegium.notifications.destinations import load_destinations
 from collegium.system.api_settings import ApiSettings
 from collegium.system.files import locked_folder
 from collegium.system.processes import die_with_parent
@@ -48,20 +50,24 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     scratch.mkdir(mode=0o700)
     os.chdir(scratch)
     os.environ["TMPDIR"] = os.environ["HOME"] = tempfile.tempdir = str(scratch)
-    started_with = api.read_startup_settings(file)
+    started_with, notify = api.read_startup_settings(file), api.read_notify_settings(file)
 
     @translate_errors()
     def apply_edit() -> bool:
         if api.apply_settings is not None:
             api.apply_settings(file)
-        return api.read_startup_settings(file) != started_with
+        if (edited := api.read_notify_settings(file)) != notify:
+            # An unusable URL must not take down an API that is running.
+            load_destinations(edited.urls)
+        return (api.read_startup_settings(file), edited) != (started_with, notify)
 
     settings, sandbox = api.configure(file)
     if settings is None:
         raise bad_input(f"{file} does not set `api`")
     settings = resolve_paths(file.parent, settings)
+    app = create_app(api, file)
     config = uvicorn.Config(
-        create_app(api, file),
+        app,
         host=settings.host,
         port=settings.port,
         loop="asyncio",
@@ -78,6 +84,7 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     stop_when_changed(file, apply_edit, CommandError)
     if api.run_in_background is not None:
         threading.Thread(target=api.run_in_background, args=(file,), daemon=True).start()
+    app.state.notifier = start_notifier(notify, app.state.store, lambda: api.read_tasks(file))
     print_status(f"serving {settings.url}")
     _Server(config).run()
 

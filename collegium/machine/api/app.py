@@ -1,8 +1,9 @@
 """The application, and the endpoints that every machine has: health, metrics, tokens, audit log and jobs."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from http import HTTPStatus
@@ -21,6 +22,7 @@ from pydantic import BaseModel
 import collegium
 from collegium.cli.output import CommandError, bad_input
 from collegium.machine.api.jobs import JobRunner
+from collegium.machine.api.notifications import NotifySettings
 from collegium.machine.api.routing import MAX_JOB_WAIT_S, AccessControl, ContextDep, create_routers
 from collegium.machine.api.store import (
     ApiStore,
@@ -33,6 +35,8 @@ from collegium.machine.api.store import (
     TokenRequest,
 )
 from collegium.machine.errors import translate_errors
+from collegium.notifications.metrics import WaitCollector
+from collegium.notifications.notices import TaskNews
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import Check
 from collegium.system.sandbox import Sandbox
@@ -104,6 +108,8 @@ class MachineApi:
             outside the machine's folder.
         read_startup_settings: Returns the settings that the API reads only once. It restarts if they change.
         read_health: Given the settings file, returns the machine's current state.
+        read_tasks: Given the settings file, returns each task's waits and whether it is this machine's turn.
+        read_notify_settings: Given the settings file, returns where its notices go.
         apply_settings: Called at the start and after each edit of the settings file.
         run_in_background: Given the settings file, runs in a thread for as long as the API does.
         has_reviewers: Whether its tokens can have the scope `review`.
@@ -114,6 +120,8 @@ class MachineApi:
     configure: Callable[[Path], tuple[ApiSettings | None, Sandbox]]
     read_startup_settings: Callable[[Path], object]
     read_health: Callable[[Path], Health]
+    read_tasks: Callable[[Path], list[TaskNews]]
+    read_notify_settings: Callable[[Path], NotifySettings]
     apply_settings: Callable[[Path], None] | None = None
     run_in_background: Callable[[Path], None] | None = None
     has_reviewers: bool = False
@@ -133,6 +141,7 @@ def create_app(api: MachineApi, settings_file: Path) -> FastAPI:
     )
     app.openapi = cache(lambda: describe_routes(routes, api.title, _ABOUT))  # type: ignore[method-assign]
     app.state.api, app.state.settings_file, app.state.store = api, settings_file, ApiStore(settings_file)
+    app.state.notifier = None
     app.state.jobs = JobRunner(app.state.store)
     app.state.access = AccessControl(app.state.store)
     install_error_handlers(app)
@@ -192,7 +201,7 @@ async def get_readiness(context: ContextDep) -> Readiness:
 
 @read.get("/metrics", response_class=PlainTextResponse)
 def get_metrics(context: ContextDep) -> Response:
-    """Get readiness, sites, versions and expiry dates in Prometheus's text format."""
+    """Get readiness, sites, waits, versions and expiry dates in Prometheus's text format."""
     health, registry = _read_health(context.request), CollectorRegistry()
 
     def gauge(name: str, description: str, *labels: str) -> Gauge:
@@ -218,6 +227,13 @@ def get_metrics(context: ContextDep) -> Response:
     tokens = gauge("token_expiry_timestamp_seconds", "Expiry of an API token.", "id", "name")
     for token in context.store.list_tokens():
         tokens.labels(token.id, token.name).set(token.expires_unix_s)
+    state = context.request.app.state
+    gauge("notify_failing", "Destinations whose last notification failed.").set(
+        len(state.notifier.failures) if state.notifier else 0
+    )
+    # An installation whose tasks cannot be read has a problem above.
+    with suppress(CommandError), translate_errors():
+        registry.register(WaitCollector(state.api.read_tasks(state.settings_file), time.time()))
     return PlainTextResponse(generate_latest(registry))
 
 

@@ -13,6 +13,7 @@ from collegium.access.audit_log import AuditLog, AuditLogRow
 from collegium.database.unit_of_work import UnitOfWork, connect_database
 from collegium.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
 from collegium.machine.errors import NotFoundError
+from collegium.notifications.tables import SentNotice
 from collegium.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
 from collegium.system.files import write_private
 from collegium.web.audit_context import AuditContext, build_local_context
@@ -128,7 +129,7 @@ class ApiStore:
         weakref.finalize(self, self.database.close)
         # Without the write lock, so that a locked database can still be read.
         with self.database.read() as unit:
-            is_current = inspect(unit.connection()).has_table(TokenRow.__tablename__)
+            is_current = inspect(unit.connection()).has_table(SentNotice.__tablename__)  # the newest
         if not is_current:
             with self.database.write() as unit:
                 create_tables(unit)

@@ -10,6 +10,7 @@ from collegium.access.audit_log import AuditLog, AuditLogRow, RefusalCount
 from collegium.access.credentials import TOKEN_KIND, ApiToken, Lineage
 from collegium.database.base import Base, DigestText, Record, RowNumber
 from collegium.database.unit_of_work import UnitOfWork
+from collegium.notifications.tables import SentNotice
 from collegium.web.audit_context import AuditAction, AuditContext
 from contracts.audit.log import AuditEntry, AuditOutcome
 from contracts.digests import sha256_digest
@@ -59,7 +60,7 @@ LINEAGE = Lineage({TokenRow: TOKEN_KIND}, lambda: _TABLES)
 
 def create_tables(unit: UnitOfWork) -> None:
     """Create the missing tables, and move the contents of older ones there. Needs a write transaction."""
-    shared = [Base.metadata.tables[each.__tablename__] for each in (AuditLogRow, RefusalCount)]
+    shared = [Base.metadata.tables[each.__tablename__] for each in (AuditLogRow, RefusalCount, SentNotice)]
     _TABLES.create_all(unit.connection(), [*_TABLES.tables.values(), *shared])
     if inspect(unit.connection()).has_table("tokens"):
         _migrate_tokens(unit)

@@ -27,7 +27,7 @@ SCHEMAS = {
     "0110": "93882798accce07d",
     "0111": "e99a7b80073e518b",
     "0112": "2dc51925324a640c",
-    "0113": "x",
+    "0113": "e38982198cf07653",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
