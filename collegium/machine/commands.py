@@ -23,7 +23,7 @@ from collegium.system.setup import SYSTEM_PATH, ensure_system_user, lock_setup_f
 from contracts.sanitize import describe_validation_error
 
 DECISIONS_FOLDER = "decisions"
-"""The folder, next to a machine's settings, with an empty file for each task that its operator refused."""
+"""The folder, next to a node's settings, with its operator's decision about each task."""
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
 _BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")

@@ -18,6 +18,7 @@ from deploy.node.setup import (
 from deploy.node.units import render_node_units
 from tier_global.flower.bundle import installed_bundle
 from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
 from tier_global.node.factory import list_database_files
 from tier_global.supernode.supervisor import is_running
 from tier_local.network import Network
@@ -54,8 +55,9 @@ def upgrade(file: Path) -> dict[str, str]:
 
 
 def finish_restore(file: Path, _old_folder: Path) -> None:
-    """Give the server its kit and let it read the member list. A restore makes all files the node's."""
+    """Drop unsigned approvals, and give the server its kit and access to the member list."""
     config, home = load_checked_config(file), file.parent
+    run_as_owner(home, type(None), Decisions(file).expire)
     if config.server_kit is None:
         return
 

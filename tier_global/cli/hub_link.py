@@ -13,7 +13,7 @@ import httpx
 
 from collegium.client.api import Client
 from collegium.client.errors import HubError
-from collegium.client.session import Session, parse_response
+from collegium.client.session import TIMEOUT_S, Session, parse_response
 from collegium.system.clock import Clock
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S, describe_clock_skew
 from collegium.system.files import atomic_write, atomic_writer
@@ -94,9 +94,11 @@ def connect_hub(config: NodeConfig, token: str | None = None) -> HttpHub:
     return HttpHub(config.hub_url, token or request_token(config), build_hub_transport(config))
 
 
-def open_operator_client(config: NodeConfig) -> Client:
+def open_operator_client(config: NodeConfig, timeout_s: float = TIMEOUT_S) -> Client:
     """Sign in, and return a client of the hub's REST API with the rights of the network's operator."""
-    return Client(config.hub_url, request_token(config), transport=build_hub_transport(config))
+    return Client(
+        config.hub_url, request_token(config), timeout_s=timeout_s, transport=build_hub_transport(config)
+    )
 
 
 def request_token(config: NodeConfig) -> str:

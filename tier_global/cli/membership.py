@@ -220,6 +220,8 @@ class Member:
     def leave(self) -> list[int]:
         """Withdraw the node from all unfinished tasks by revoking its approvals, and return the task IDs.
 
+        A task that the operator has approved, but the node has not signed yet, is refused.
+
         Raises:
             NodeRefusalError: The node is a proposer or voter in an open round; nothing was revoked.
         """
@@ -235,6 +237,10 @@ class Member:
                         f"the node has a seat in the open round of task {number}, and not replying can be a "
                         f"fault: leave after the round, or now with `collegium node revoke --task {number}`",
                     )
+        decisions = Decisions(self.config.file)
+        for number, task in tasks.items():
+            if number not in approved and decisions.is_approved(number, task.terms.digest):
+                decisions.write(number, "refused")
         for number in approved:
             self.revoke(number)
         return approved

@@ -39,6 +39,8 @@ SUMMARY_INTERVAL_S = 60.0
 """Delay added before the next batch of egress summaries, for each summary sent."""
 MAX_REFRESH_INTERVAL_S = 300.0
 """Interval between reports while nothing changes."""
+_HUB_TIMEOUT_S = 20.0
+"""Short, so that a silent hub does not make the hospitals take their node for disconnected."""
 _MAX_BACKOFF_S = 60.0
 _TASK_POLL_INTERVAL_S = 15.0
 _TRACK_INTERVAL_S = 10.0
@@ -186,7 +188,7 @@ def report_forever(config: NodeConfig) -> NoReturn:
         open_sandboxed(config, run_step, TypeAdapter(None), 3 * MAX_JOB_S) as run_in_sandbox,
         open_task_starter(config, with_current_key, clock) as starter,
     ):
-        login = HubLogin(lambda: open_operator_client(with_current_key()), clock)
+        login = HubLogin(lambda: open_operator_client(with_current_key(), _HUB_TIMEOUT_S), clock)
         reporter = StatusReporter(config.address, network.status, config.state_folder, login, clock)
         tracker = TaskTracker(config, cache(lambda: connect_chain(config)), login, network.offer, clock)
         steps = {"validate": config.validates_models, "deliver": config.delivers_models}

@@ -30,7 +30,10 @@ _Result = NetworkPolicy | DatasetStatistics | None
 _STEP_TIMEOUT_S = 4000.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 20.0, 300.0
 _APPROVAL_TTL_S = 600
-"""The hub can hold an approval back for this long, and relay it after the operator has refused."""
+"""The hub can hold an approval back for this long, and relay it after the operator has refused.
+
+The node then revokes it.
+"""
 
 log = logging.getLogger("collegium.node")
 
@@ -58,9 +61,11 @@ class TaskStarter:
         """Do what is due. Expected errors are logged, shown as waits, and retried with backoff."""
         for each in tracker.tasks:
             spec = tracker.find_spec(each.offer.spec_digest)
-            if not each.is_due or spec is None:
+            if each.offer.task is not None and tracker.must_revoke(each):
+                what, work = f"revoke the approval of task {each.key}", partial(self._revoke, each.offer.task)
+            elif not each.is_due or spec is None:
                 continue
-            if each.offer.task is None:
+            elif each.offer.task is None:
                 what, work = f"count the records for the template {each.key}", partial(self._count, spec)
             else:
                 what, work = f"sign the approval of task {each.key}", partial(self._sign, each.offer.task)
@@ -87,7 +92,15 @@ class TaskStarter:
             # The next approval needs the next nonce.
             member.wait_for_approval(task)
             log.info("signed the approval of task %d", task)
-        decisions.write(task, "done")
+        decisions.mark_signed(task)
+
+    def _revoke(self, task: int) -> None:
+        if not Decisions((config := self._load_config()).file).is_refused(task):
+            return
+        member = Member(config, connect_hub(config), _APPROVAL_TTL_S)
+        if member.address in member.chain.task(task).approved:
+            member.revoke(task)
+            log.warning("revoked the approval of task %d, which reached the chain after its refusal", task)
 
     def _count(self, spec: TaskSpec) -> None:
         config, digest = self._load_config(), spec.digest

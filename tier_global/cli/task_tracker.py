@@ -22,7 +22,7 @@ from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_global.cli.hub_link import HubLogin
 from tier_global.cli.retries import EXPECTED_ERRORS, describe_error
 from tier_global.node.config import NodeConfig
-from tier_global.node.decisions import Decisions
+from tier_global.node.decisions import Decisions, OperatorDecision
 from tier_global.node.lifecycle import (
     TaskList,
     TrackedTask,
@@ -65,9 +65,11 @@ class TaskTracker:
     ) -> None:
         self._config, self._connect, self._login = config, connect, login
         self._offer, self._clock, self._decisions = offer, clock, Decisions(config.file)
-        self.tasks = TaskList.read(config.state_folder).tasks
+        stored = TaskList.read(config.state_folder).tasks
+        self.tasks = [each.model_copy(update={"is_due": False}) for each in stored]
         self.failed: set[int | str] = set()
         self._views: dict[int, TaskView] = {}
+        self._said: dict[int, OperatorDecision | None] = {}
         self._specs: dict[str, TaskSpec] = {}
         self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
         self._templates_due_s = -math.inf
@@ -79,6 +81,12 @@ class TaskTracker:
         """Return the spec of an open task, if the node has downloaded it."""
         return self._specs.get(digest)
 
+    def must_revoke(self, task: TrackedTask) -> bool:
+        """Return whether an open task's approval has reached the chain after the operator's refusal."""
+        said = self._said.get(task.offer.task or 0)
+        is_signed = task.decision == "ready" and not task.offer.is_over
+        return is_signed and said is not None and said.status == "refused"
+
     def run_once(self) -> None:
         """Update the list, give the hospitals the offers, and store it. A party that fails becomes a wait."""
         self._outages = []
@@ -86,7 +94,7 @@ class TaskTracker:
             self._read_chain()
         if self._outages and not self._views:
             # After a restart, the stored list is all that the node knows.
-            tasks = [each.model_copy(update={"own_waits": (), "is_due": False}) for each in self.tasks]
+            tasks = [each.model_copy(update={"own_waits": ()}) for each in self.tasks]
         else:
             with self._reaching("network", "store a decision", "failed"):
                 self._mark_done()
@@ -122,14 +130,15 @@ class TaskTracker:
         chain = self._connect()
         for number in range(1, chain.read(int, "Tasks", "taskCount") + 1):
             if number not in self._views or not self._views[number].is_over:
-                self._views[number] = chain.task(number)
+                # In this order: a used-up approval next to an older view would look like a revocation.
+                self._said[number], self._views[number] = self._decisions.read(number), chain.task(number)
 
     def _mark_done(self) -> None:
         """Use up the approvals that are on chain, so the node cannot undo a revocation, and end templates."""
         for number, view in self._select_views():
-            decision = self._decisions.read(number)
-            if self._config.address in view.approved and (decision is None or decision.status != "done"):
-                self._decisions.write(number, "done")
+            # An old view says nothing about a decision that the operator has made since.
+            if self._config.address in view.approved and self._decisions.read(number) == self._said[number]:
+                self._decisions.mark_signed(number)
         for each in self.tasks:
             template = self._specs.get(each.offer.spec_digest) if each.offer.task is None else None
             if template and not each.offer.is_over and self._has_become_task(template, each.since_unix_s):
@@ -181,7 +190,7 @@ class TaskTracker:
     def _list_tasks(self) -> list[TrackedTask]:
         earlier = {each.key: each for each in self.tasks}
         tasks = [
-            describe_task(number, view, self._config.address, self._decisions.read(number))
+            describe_task(number, view, self._config.address, self._said[number])
             for number, view in self._select_views()
         ]
         known = {each.offer.spec_digest for each in tasks}
@@ -254,7 +263,7 @@ class TaskTracker:
             return task
         earlier = next((each for each in self.tasks if each.key == task.key), None)
         own = [*task.own_waits, *self._outages]
-        if task.is_due:
+        if task.is_due or self.must_revoke(task):
             own.append(self._build_wait("network", "failed" if task.key in self.failed else "working"))
         own_waits = merge_waits(own, earlier.own_waits if earlier else ())
         # The hub only repeats, a little later, what this network has reported about itself.

@@ -54,6 +54,24 @@ class Decisions:
         decision = OperatorDecision(status=status, terms_digest=terms_digest, since_unix_s=int(time.time()))
         atomic_write(self._get_file(key), decision.model_dump_json().encode(), is_private=True)
 
+    def is_refused(self, task: int) -> bool:
+        """Return whether the operator's latest decision about a task is a refusal."""
+        return (found := self.read(task)) is not None and found.status == "refused"
+
+    def mark_signed(self, task: int) -> None:
+        """Note that a task's approval is on chain. A refusal stays, because it came after the signature."""
+        if (found := self.read(task)) is None or found.status == "approved":
+            self.write(task, "done")
+
+    def expire(self) -> None:
+        """Keep a backup's decisions from causing a signature, because later ones may have replaced them."""
+        for file in list(self._folder.glob("*.json")):
+            if (found := self.read(file.stem)) is None or found.status == "approved":
+                file.unlink()
+            elif found.status == "refused":
+                # The task still shows as refused, unless an approval is on chain.
+                self.write(file.stem, "done")
+
     def delete(self, task: int) -> None:
         """Forget the decision about a task, if there is one."""
         self._get_file(task).unlink(missing_ok=True)

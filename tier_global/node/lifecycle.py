@@ -9,6 +9,7 @@ from pydantic import BaseModel
 
 from collegium.system.files import atomic_write, read_untrusted_file
 from contracts.api.lifecycle import (
+    EXPECTED_CAUSES,
     MAX_WAITS,
     Decision,
     NetworkReports,
@@ -141,7 +142,8 @@ def assess_network(
     """Return a task with the waits within its network, and with `is_due`.
 
     The node waits for every hospital's decision, so that none misses the first rounds, but not beyond the
-    timeout. Once it has signed, the task waits for hospitals only while too few can work.
+    timeout. Once it has signed, the task waits for hospitals only while too few can work. A template is
+    counted only once, so it also waits for a ready hospital that is away.
 
     Args:
         task: The task, with its hospitals' reports.
@@ -153,16 +155,17 @@ def assess_network(
     """
     if task.offer.is_over:
         return task
-    names = network.sites if task.offer.task is None else network.training_sites
     hospitals = {
         site: own
         for site, own in task.hospitals.items()
-        if site in names and own.decision != "refused" and own.obstacle != "statistics_only"
+        if site in network.training_sites and own.decision != "refused" and own.obstacle != "statistics_only"
     }
     ready = [own for own in hospitals.values() if own.decision == "ready"]
     has_quorum = sum(own.obstacle != "not_connected" for own in ready) >= min_sites
     is_blocked = sum(own.obstacle is None for own in ready) < min_sites
-    has_waited = len(ready) == len(hospitals) or now_unix_s >= task.since_unix_s + timeout_s
+    away = ("not_connected", "outside_hours") if task.offer.task is None else ()
+    pending = {site for site, own in hospitals.items() if own.decision != "ready" or own.obstacle in away}
+    has_waited = not pending or now_unix_s >= task.since_unix_s + timeout_s
 
     def iter_waits() -> Iterator[Wait]:
         def wait(cause: WaitCause, since_unix_s: int = now_unix_s) -> Wait:
@@ -176,9 +179,12 @@ def assess_network(
         if len(hospitals) < min_sites or (task.decision == "ready" and is_blocked):
             yield wait("too_few_hospitals")
         for site, own in hospitals.items():
-            is_awaited = is_blocked or (task.decision != "ready" and own.decision != "ready")
-            if is_awaited and own.obstacle is not None:
-                yield Wait(party="hospital", name=site, cause=own.obstacle, since_unix_s=own.since_unix_s)
+            cause = own.obstacle
+            if site in pending and cause in (None, *EXPECTED_CAUSES):
+                # A hospital must not hold up the others unnoticed.
+                cause = "decision"
+            if cause is not None and (is_blocked or (task.decision != "ready" and site in pending)):
+                yield Wait(party="hospital", name=site, cause=cause, since_unix_s=own.since_unix_s)
 
     is_due = task.decision == "approved" and network.reports is not None and has_quorum and has_waited
     return task.model_copy(update={"own_waits": tuple(iter_waits()), "is_due": is_due})

@@ -24,9 +24,7 @@ from contracts.api.lifecycle import (
     Participations,
 )
 from contracts.digests import Digest
-from contracts.errors import ProtocolError
 from contracts.task.plugin import MAX_PLUGIN_BYTES
-from tier_local.errors import InnerRoundError
 from tier_local.provisioning.connection import ClientGreeting, ConnectionFailedError, connect_to_server
 from tier_local.provisioning.kit import Kit
 from tier_local.server.offer_board import OfferBoard
@@ -100,17 +98,20 @@ def query_decisions(admin_kit: Kit, spec_digest: str) -> dict[str, Decision]:
 
 def follow_offers(kit: Kit, site: SiteFile) -> NoReturn:
     """Keep a site's inbox in step with its network, and report its part in each task."""
-    inbox, last_error = Inbox(site), ""
+    last_error = ""
     while True:
         try:
             with _connect(kit) as connection:
+                inbox = Inbox(site)
                 while True:
                     _exchange(connection, inbox)
                     last_error = ""
-        except (InnerRoundError, ProtocolError, OSError) as error:
-            # The site's status already says why it cannot connect.
-            if not isinstance(error, ConnectionFailedError) and str(error) != last_error:
-                site.log_locally(last_error := str(error))
+        except ConnectionFailedError:
+            pass  # The site's status already says why it cannot connect.
+        except Exception as error:  # Nothing would restart this thread.
+            if (text := f"cannot follow the offers: {error!r}") != last_error:
+                with suppress(OSError):
+                    site.log_locally(last_error := text)
         time.sleep(_RECONNECT_INTERVAL_S)
 
 

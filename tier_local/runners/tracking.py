@@ -45,7 +45,9 @@ def log_round_metrics(
         round_number: The step at which the metrics are plotted.
         report: The round's report.
     """
-    if network.tracking is None or (report.sites == 1 and report.sites_left_out):
+    # A hospital that was not ready is not asked, and so is not among those left out.
+    has_others = bool(report.sites_left_out) or len(network.training_sites) > 1
+    if network.tracking is None or (report.sites == 1 and has_others):
         return
     kind, _, target = network.tracking.partition(":")
     send = {"mlflow": _to_mlflow, "tensorboard": _to_tensorboard, "wandb": _to_wandb}[kind]

@@ -28,7 +28,7 @@ from tier_local.models.model_cache import model_path
 from tier_local.rules import Rule
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, find_offered_task, store_offered_task
 from tier_local.site.policy.egress import EgressEvent, Payload, select_events
-from tier_local.site.policy.schema import Policy, read_policy
+from tier_local.site.policy.schema import Grant, Policy, read_policy
 from tier_local.site.scope import Scope
 from tier_local.site.settings import SiteFile
 
@@ -95,6 +95,16 @@ def assess_task(site: SiteFile, policy: Policy, spec: TaskSpec, offer: Offer | N
     digest = spec.digest
     if (grant := policy.grants.get(digest)) is None:
         return Assessment("refused") if digest in policy.refusals else Assessment("offered", "decision")
+    try:
+        return _assess_grant(site, policy, spec, offer, grant)
+    except OSError as error:
+        # One unreadable data set must not hide the state of the other tasks.
+        return Assessment("approved", "failed", f"cannot read {error.filename}: {error.strerror}")
+
+
+def _assess_grant(
+    site: SiteFile, policy: Policy, spec: TaskSpec, offer: Offer | None, grant: Grant
+) -> Assessment:
     uses: list[GrantedUse] = ["statistics"]
     if offer is None or offer.task is not None:
         uses = [use for use in grant.uses if use != "statistics"]
@@ -171,9 +181,10 @@ class Inbox:
         state.failures, state.node_silent_since_unix_s = response.failures, response.node_silent_since_unix_s
         if abs((now_unix_s := int(self._now_unix_s())) - (state.contact_unix_s or 0)) >= _REFRESH_INTERVAL_S:
             state.contact_unix_s = now_unix_s
-        self._save(state)
         if has_changed := before != self._open.keys():
+            # Before saving, which fails on a full disk.
             self._forget_closed_tasks()
+        self._save(state)
         return has_changed
 
     def choose_missing_file(self) -> str | None:

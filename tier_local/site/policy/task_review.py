@@ -132,6 +132,8 @@ def describe_parties(spec: TaskSpec, network: str) -> list[str]:
         "your network's server, which combines its hospitals' results. The hub, the task's other networks "
         "and the validators get the network's updates and the model. The network's scores go on the chain"
     )
+    if not spec.training.secure_aggregation:
+        recipients += ". If no other hospital of your network takes part in a round, these are yours alone"
     if spec.training.workflow != "fedavg":
         recipients += ". Other hospitals of your network get your own updates"
     return [f"{label + ':':<13}{text}" for label, text in (("Asked by", asker), ("Recipients", recipients))]

@@ -19,6 +19,7 @@ PARTS = {
     "offered": ("offered", "decision"),
     "refused": ("refused", None),
     "paused": ("approved", "paused"),
+    "evasive": ("approved", "working"),
     "validates": ("approved", "statistics_only"),
 }
 NETWORK = NetworkReports(sites=("a", "b"), training_sites=("a", "b"), min_sites=1, reports=HospitalReports())
@@ -40,6 +41,7 @@ def make_task(decision: Decision, **parts: str) -> TrackedTask:
         ("approved", "ready", "ready", 1, True, {}),
         ("approved", "ready", "offered", 1, False, {"b": "decision"}),
         ("approved", "ready", "paused", 1, False, {"b": "paused"}),
+        ("approved", "ready", "evasive", 1, False, {"b": "decision"}),
         ("approved", "ready", "refused", 1, True, {}),
         ("approved", "ready", "validates", 1, True, {}),
         ("approved", "ready", "off", 1, True, {}),
@@ -69,6 +71,14 @@ def test_waits_and_signing(
 def test_a_silent_hospital_holds_the_others_only_until_the_timeout(a: str, is_due: bool) -> None:
     task = make_task("approved", a=a, b="offered")
     assert assess_network(task, NETWORK, "north", 1, TIMEOUT_S, TIMEOUT_S).is_due == is_due
+
+
+@pytest.mark.parametrize(("now_unix_s", "is_due"), [(10, False), (TIMEOUT_S, True)])
+def test_the_only_count_waits_for_a_hospital_that_is_off(now_unix_s: int, is_due: bool) -> None:
+    template = make_task("approved", a="ready", b="off")
+    template.offer = Offer(spec_digest=ZERO_DIGEST, task=None)
+    found = assess_network(template, NETWORK, "north", 1, TIMEOUT_S, now_unix_s)
+    assert (found.is_due, [each.name for each in found.own_waits]) == (is_due, ["b"])
 
 
 def test_nothing_is_signed_on_old_reports_while_the_server_is_down() -> None:

@@ -109,6 +109,13 @@ def test_each_step_of_a_hospital_shows_at_the_server_and_in_the_egress_log(netwo
     assert (network.read_state(), network.count_log_rows()) == (("approved", "paused"), 6)
 
 
+def test_an_unreadable_data_set_is_an_obstacle(network: Network) -> None:
+    network.get_ready()
+    network.offer()
+    (network.hospital.settings.data_folder / "notes/heldout.jsonl").mkdir()
+    assert network.read_state() == ("approved", "failed")
+
+
 def test_a_server_cannot_fill_the_egress_log(network: Network) -> None:
     network.get_ready()
     obstacles = [network.offer(rounds=rounds).obstacle for rounds in (3, 4) * 3]

@@ -1,0 +1,97 @@
+"""An operator's decision holds, whenever the node's signature reaches the chain."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from collegium.system.clock import Clock
+from contracts.api.lifecycle import HospitalReports, NetworkReports
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.views import TaskView
+from tests.support.node_settings import set_settings
+from tests.support.protocol_examples import TERMS
+from tests.unit.tier_global.node.test_node_files import CONFIG
+from tier_global.cli import membership, task_starter
+from tier_global.cli.hub_link import HubLogin
+from tier_global.cli.task_tracker import TaskTracker
+from tier_global.errors import ChainUnavailableError, SetupError
+from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
+
+NETWORK = NetworkReports(sites=("a",), training_sites=("a",), min_sites=1, reports=HospitalReports())
+VIEW = TaskView(TERMS, 1, 0, 0, 0, 0, 0, False, False, ZERO_DIGEST, ())
+
+
+class Node:
+    """A node's tracker, on a chain with one task and without a hub."""
+
+    def __init__(self, folder: Path) -> None:
+        self.config = NodeConfig.load(set_settings(folder / "node.toml", **CONFIG))
+        self.config.state_folder.mkdir(exist_ok=True)
+        self.decisions, self.signed = (
+            Decisions(self.config.file),
+            replace(VIEW, approved=(self.config.address,)),
+        )
+        self.chain = Mock(read=lambda *_: 1)
+        login = HubLogin(Mock(side_effect=SetupError("no hub")), Clock())
+        self.tracker = TaskTracker(self.config, lambda: self.chain, login, lambda *_: NETWORK, Clock())
+
+    def track(self, read_view: Callable[[int], TaskView]) -> str:
+        self.chain.task = read_view
+        self.tracker.run_once()
+        return self.tracker.tasks[0].decision
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    (node := Node(tmp_path)).decisions.write(1, "approved", TERMS.digest)
+    return node
+
+
+def test_a_signature_just_after_the_chain_was_read_is_no_refusal(node: Node) -> None:
+    assert node.track(lambda _: node.decisions.mark_signed(1) or VIEW) == "approved"
+    assert node.track(Mock(side_effect=ChainUnavailableError("down"))) == "approved"
+    assert node.track(lambda _: node.signed) == "ready"
+    assert node.track(lambda _: VIEW) == "refused"
+
+
+def test_an_old_view_does_not_use_up_a_new_approval(node: Node) -> None:
+    node.decisions.delete(1)
+    node.track(lambda _: node.signed)
+    node.decisions.write(1, "approved", TERMS.digest)
+    node.track(Mock(side_effect=ChainUnavailableError("down")))
+    assert node.track(lambda _: VIEW) == "approved"
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_an_approval_that_the_hub_relays_after_a_refusal_is_revoked(
+    node: Node, is_refused: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_refused:
+        node.decisions.write(1, "refused")
+    node.track(lambda _: node.signed)
+    member = Mock(address=node.config.address, chain=node.chain)
+    monkeypatch.setattr(task_starter, "Member", lambda *_: member)
+    monkeypatch.setattr(task_starter, "connect_hub", Mock())
+    task_starter.TaskStarter(lambda: node.config, Mock(), Clock()).run_once(node.tracker)
+    assert member.revoke.called == is_refused
+
+
+def test_leaving_ends_an_approval_that_is_not_signed_yet(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.track(lambda _: VIEW)
+    monkeypatch.setattr(membership, "connect_chain", lambda _: node.chain)
+    membership.Member(node.config, Mock()).leave()
+    assert node.track(lambda _: VIEW) == "refused"
+
+
+def test_a_backups_decisions_cause_no_signature(node: Node) -> None:
+    node.decisions.expire()
+    assert node.track(lambda _: VIEW) == "offered"
+    node.decisions.write(1, "refused")
+    node.decisions.expire()
+    assert node.track(lambda _: VIEW) == "refused"
+    node.track(lambda _: node.signed)
+    assert not node.tracker.must_revoke(node.tracker.tasks[0])
