@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from collegium.cli.output import print_status
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol import settlement
@@ -27,7 +28,7 @@ from contracts.validation.results import Validation
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
-from tier_global.errors import InnerJobError
+from tier_global.errors import InnerJobError, InnerJobRefusedError
 from tier_global.node.inner import read_training_result
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
@@ -104,8 +105,12 @@ class InProcessConsortium:
             except InnerJobError as error:
                 raise self._add_site_log(error) from error
 
-    def validate(self, model: Parent) -> Validation:
-        """Validate a model in every network. Raises `InnerRoundError` if no hospital of one does."""
+    def validate(self, model: Parent) -> Validation | None:
+        """Validate a model in every network whose hospitals permit that; None if there is none.
+
+        Raises:
+            InnerRoundError: A network fails for another reason than a hospital's policy.
+        """
         reports = {}
         with tempfile.TemporaryDirectory() as folder:
             (file := Path(folder, "model")).write_bytes(model.data)
@@ -119,9 +124,12 @@ class InProcessConsortium:
                 )
                 try:
                     reports[name] = backend.validate(job, {model.digest: file}, Path(folder, "out"))
+                except InnerJobRefusedError as error:
+                    # As in a deployment. The model is trained, and must not be lost to this.
+                    print_status(f"warning: {name} has not validated the model: {error.detail}")
                 except InnerJobError as error:
                     raise self._add_site_log(error) from error
-        return Validation.combine(reports)
+        return Validation.combine(reports) if reports else None
 
     def close(self) -> None:
         """Free the model."""

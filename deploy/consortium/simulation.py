@@ -160,8 +160,9 @@ def simulate(
                 print_status(str(run.rounds[-1]))
             if len(run.rounds) < built.terms.rounds:
                 print_status("stopped early: the validation loss no longer improved enough")
-            if validate and result.model.digest != built.spec.initial_adapter_digest:
-                run.add_validation(running.validate(result.model))
+            is_trained = result.model.digest != built.spec.initial_adapter_digest
+            if validate and is_trained and (validation := running.validate(result.model)):
+                run.add_validation(validation)
         if baselines:
             add_baselines(run, consortium, alone)
         if personalize:

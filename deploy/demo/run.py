@@ -125,7 +125,8 @@ class DemoRun:
                 test_set = evaluator.wait()
             if spec.can_validate and run.rounds[-1].model_digest != spec.initial_adapter_digest:
                 with self._timed("validation"):
-                    run.add_validation(running.validate_task(task))
+                    if validation := running.validate_task(task):
+                        run.add_validation(validation)
             if self.options.baselines:
                 with self._timed("baselines"):
                     test_set = self._add_baselines(running.consortium, run, evaluator)

@@ -330,10 +330,10 @@ class Hospital:
     ) -> Grant:
         """Return what an approval would grant. A request for counts gets only `statistics` by default."""
         inbox = InboxState.read(self.settings.state_folder)
-        if not uses and (digest := spec.digest) in inbox.templates:
-            if inbox.offers[digest].task is not None:
+        if not uses and inbox.may_be_template(digest := spec.digest):
+            if (offer := inbox.offers.get(digest)) is None or offer.task is not None:
                 # The server may have changed its offer since the reviewer read it.
-                message = "this task was first offered for counts alone, so name each use that you permit"
+                message = "this task may have been a request for counts before, so name each use"
                 raise bad_input(message, "no_use")
             uses = ["statistics"]
         return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights)

@@ -34,6 +34,7 @@ from tier_local.site.settings import SiteFile
 
 MAX_SILENCE_S = 45
 """The age of `InboxState.contact_unix_s` beyond which a site counts as disconnected."""
+MAX_TEMPLATES = 1000
 _STATE_FILE = "inbox.json"
 _PLUGINS_FOLDER = "offered-plugins"
 _REFRESH_INTERVAL_S = 30.0
@@ -78,6 +79,10 @@ class InboxState(BaseModel):
     templates: set[Digest] = set()
     contact_unix_s: UnixSeconds | None = None
     node_silent_since_unix_s: UnixSeconds | None = None
+
+    def may_be_template(self, digest: str) -> bool:
+        """Return whether a task may have been offered for counts alone. No flood of offers hides that."""
+        return digest in self.templates or len(self.templates) >= MAX_TEMPLATES
 
     @classmethod
     def read(cls, state_folder: Path) -> Self:
@@ -176,8 +181,8 @@ class Inbox:
                 if digest not in latest and self._has_spec(digest)
             }
             state.offers = gone | latest
-            templates = {digest for digest, each in latest.items() if each.task is None}
-            state.templates = (state.templates | templates) & state.offers.keys()
+            if len(state.templates) < MAX_TEMPLATES:
+                state.templates = state.templates | {key for key, each in latest.items() if each.task is None}
         state.failures, state.node_silent_since_unix_s = response.failures, response.node_silent_since_unix_s
         if abs((now_unix_s := int(self._now_unix_s())) - (state.contact_unix_s or 0)) >= _REFRESH_INTERVAL_S:
             state.contact_unix_s = now_unix_s

@@ -12,6 +12,7 @@ from typing import Self
 
 from rich.console import Console
 
+from collegium.cli.output import print_status
 from collegium.task_folder import TERMS_FILE
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.deployment import Deployment
@@ -31,7 +32,7 @@ from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.progress import RoundWatcher, show_step
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
-from deploy.consortium.deployed.supervisor import ConsortiumError, contain_processes
+from deploy.consortium.deployed.supervisor import CommandRefusedError, ConsortiumError, contain_processes
 from deploy.consortium.deployed.treasury import fund_task
 from deploy.consortium.layout import RunLayout, require_anvil, write_json
 from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
@@ -104,33 +105,28 @@ class DeployedConsortium:
         with show_step(self.console, "Verifying every round"):
             self.hub.run_command(*self.hub.verify_arguments(task))
 
-    def validate(self, model: Parent) -> Validation:
+    def validate(self, model: Parent) -> Validation | None:
         """Run `validate_task` for the task whose latest model this is."""
         return self.validate_task(
             max(each.task for each in self.hub.client.tasks() if each.parent_digest == model.digest)
         )
 
-    def validate_task(self, task: int) -> Validation:
-        """Have every network validate a task's latest model, unless it has, and return the hub's result."""
+    def validate_task(self, task: int) -> Validation | None:
+        """Have every network validate a task's latest model, and return the hub's result, if any did."""
         hub = self.hub
         with show_step(self.console, "Validating the model at the hospitals"):
             for name in self.consortium.networks:
-                hub.supervisor.run(
-                    f"node-validate-{name}",
-                    [
-                        BIN / "collegium",
-                        "node",
-                        "validate",
-                        str(task),
-                        "--config",
-                        hub.layout.node_settings(name),
-                    ],
-                    timeout_s=_VALIDATION_TIMEOUT_S,
-                    host=self.hosts.network(name),
-                )
-        if (validation := hub.client.validation(task)) is None:
-            raise ConsortiumError(f"the hub has no validation of task {task}; see {hub.layout.logs}")
-        return validation
+                command = (BIN / "collegium", "node", "validate", str(task), "--config")
+                try:
+                    hub.supervisor.run(
+                        f"node-validate-{name}",
+                        [*command, hub.layout.node_settings(name)],
+                        timeout_s=_VALIDATION_TIMEOUT_S,
+                        host=self.hosts.network(name),
+                    )
+                except CommandRefusedError as error:
+                    print_status(f"warning: {name} has not validated the model: {error}")
+        return hub.client.validation(task)
 
     def create_task(self) -> int:
         """Create the task on chain, collect approvals and any funds, and return its number."""

@@ -34,6 +34,10 @@ class ConsortiumError(CommandError):
     """The run cannot continue."""
 
 
+class CommandRefusedError(ConsortiumError):
+    """A command of the run was refused, for example by a hospital's policy."""
+
+
 class ConsortiumTimeoutError(ConsortiumError):
     """A step of the run did not finish in time."""
 
@@ -126,7 +130,8 @@ class Supervisor:
                 ) from error
             log.write(b"" if secret_output else done.stdout)
         if done.returncode != 0:
-            raise ConsortiumError(f"{name} failed with exit code {done.returncode}; {self._quote_log(name)}")
+            kind = CommandRefusedError if done.returncode == ExitCode.REFUSED else ConsortiumError
+            raise kind(f"{name} failed with exit code {done.returncode}; {self._quote_log(name)}")
         return done.stdout.decode()
 
     def wait_for(

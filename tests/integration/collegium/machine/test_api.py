@@ -36,6 +36,8 @@ REVIEW_OPERATIONS = {
     "approve_task",
     "refuse_task",
     "list_plugins",
+    "review_offered_plugin",
+    "download_offered_plugin",
     "list_datasets",
     "get_waiver",
     "get_policy",

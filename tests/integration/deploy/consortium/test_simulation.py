@@ -15,10 +15,12 @@ import collegium
 from collegium.cli.exit_codes import ExitCode
 from contracts.digests import file_digest
 from deploy.consortium.cli import app
+from deploy.consortium.in_process import InProcessConsortium
 from tests.support.kind_data import make_table
 from tests.support.local_world import LocalWorld, draft, make_world, write_records
 from tier_local.errors import JobFailedError
 from tier_local.site.policy.egress import read_rows
+from tier_local.site.policy.schema import KILL_SWITCH_FILE
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -76,6 +78,22 @@ def test_the_report_names_only_the_hospital_that_consents(task: collegium.Task) 
     run = collegium.simulate(task, frame, hospital_policies={"a/north": consent}, **options)
     report = run.report("out/report.html").read_text()
     assert ("north" in report, "south" in report) == (True, False)
+
+
+def test_a_network_that_refuses_to_validate_costs_no_model(
+    task: collegium.Task, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    validate = InProcessConsortium.validate
+
+    def pause_and_validate(self: InProcessConsortium, model: Any) -> Any:
+        next(Path().rglob("north/north/**/policy.json")).with_name(KILL_SWITCH_FILE).touch()
+        return validate(self, model)
+
+    monkeypatch.setattr(InProcessConsortium, "validate", pause_and_validate)
+    frame = pd.DataFrame(ROWS).assign(hospital=["North", "South", "East"] * 200)
+    run = collegium.simulate(task, frame, site_column="hospital")
+    assert set(run.validation.networks) == {"south", "east"}
+    assert "north" in capsys.readouterr().err.splitlines()[-1]
 
 
 def test_the_seed_determines_the_result(task: collegium.Task) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from collegium.cli.output import CommandError
-from contracts.api.lifecycle import Offer, OfferList, Participation
+from contracts.api.lifecycle import MAX_TASKS, Offer, OfferList, Participation
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
@@ -17,7 +17,7 @@ from tier_local.hospital.pause import pause_site
 from tier_local.models.model_cache import model_path
 from tier_local.provisioning.hospital import init_hospital, render_settings
 from tier_local.server.offer_board import MAX_NODE_SILENCE_S, OfferBoard
-from tier_local.site.offers import MAX_SILENCE_S, Inbox
+from tier_local.site.offers import MAX_SILENCE_S, MAX_TEMPLATES, Inbox
 from tier_local.site.policy import approval
 from tier_local.site.policy.egress import lock_egress_log
 
@@ -159,9 +159,15 @@ def test_silence_of_the_node_or_the_site_is_a_wait(network: Network) -> None:
     ]
 
 
-def test_consent_to_counts_cannot_be_turned_into_consent_to_training(network: Network) -> None:
+@pytest.mark.parametrize("flood", [0, 2 * MAX_TEMPLATES])
+def test_consent_to_counts_cannot_be_turned_into_consent_to_training(network: Network, flood: int) -> None:
+    for first in range(0, flood, MAX_TASKS):
+        offers = (Offer(spec_digest=f"0x{first + each:064x}", task=None) for each in range(MAX_TASKS))
+        network.inbox.update(OfferList(offers=tuple(offers)))
     network.offer(task=None)
     assert network.hospital.plan_grant(SPEC, "notes").uses == ("statistics",)
+    (network.hospital.settings.state_folder / approval.OFFERED_TASKS_FOLDER / f"{SPEC.digest}.json").unlink()
+    network.inbox.update(OfferList(offers=()))
     network.offer(task=1)
     with pytest.raises(CommandError) as caught:
         network.hospital.plan_grant(SPEC, "notes")
