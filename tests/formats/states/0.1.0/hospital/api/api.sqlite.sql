@@ -31,8 +31,8 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798772927,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'c4eb16a6d0ac416ca4d26ad9f9d3b664',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x45675c94c43741f1b7bbcdf17f6f4c6674dc422b95e4c08f4cf215dcfc8b2f20');
-INSERT INTO "audit_log" VALUES(2,1798772931,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'70f90bd1609748bfaec5b108c30dff10',NULL,'0x45675c94c43741f1b7bbcdf17f6f4c6674dc422b95e4c08f4cf215dcfc8b2f20','0x1e2e6b41e11ed704f36499ad94bbb97be8bbaea0a45f54977163fddb45abba2a');
+INSERT INTO "audit_log" VALUES(1,1798774040,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'66214804006e49539bfc906930501127',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xb696068a1f51c066e7f137f4738f4cb66703e6011f05fc24fbda94b4779f6ddc');
+INSERT INTO "audit_log" VALUES(2,1798774043,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'3076b924059d40acb262f101fa955ff6',NULL,'0xb696068a1f51c066e7f137f4738f4cb66703e6011f05fc24fbda94b4779f6ddc','0x9203501593d253ce260a5d1e87ff92fcdfe9eac8a424ccd67899dee9f1285399');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -46,10 +46,15 @@ CREATE TABLE jobs (
 	job TEXT NOT NULL, 
 	PRIMARY KEY (id)
 );
+CREATE TABLE sent_notices (
+	digest VARCHAR(66) NOT NULL, 
+	day BIGINT NOT NULL, 
+	PRIMARY KEY (digest)
+);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";

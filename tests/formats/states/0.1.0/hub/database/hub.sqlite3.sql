@@ -12,7 +12,7 @@ CREATE TABLE alembic_version (
 	version_num VARCHAR(32) NOT NULL, 
 	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
 );
-INSERT INTO "alembic_version" VALUES('0112');
+INSERT INTO "alembic_version" VALUES('0113');
 CREATE TABLE alerts (
 	subject TEXT NOT NULL, 
 	message TEXT NOT NULL, 
@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798772878,'the hub',NULL,1,'3a5388fb4a8ba75ba9e6688559bec29d42badb566059bb1263b52d7ae3bfdc7d','first admin','admin',NULL,NULL,1806548878,'[]');
-INSERT INTO "api_tokens" VALUES(1798772878,'the hub',NULL,2,'64415e605fdbc7401c3e16e8c8d72212b37cce1f54579233b7cac8e44326adfc','first auditor','auditor',NULL,NULL,1806548878,'[]');
-INSERT INTO "api_tokens" VALUES(1798772878,'the hub',NULL,3,'c258bdbf79c102a993ea455e2020795fab6afa3e03e02cd250e0430488ecad66','coordinator','coordinator',NULL,NULL,1806548878,'[]');
+INSERT INTO "api_tokens" VALUES(1798773987,'the hub',NULL,1,'febe232f895e7900e3e391814e4e708c0d603d675d925f9cb2769a724c3fb0b7','first admin','admin',NULL,NULL,1806549987,'[]');
+INSERT INTO "api_tokens" VALUES(1798773987,'the hub',NULL,2,'662a2545f2c223f1251dd82eba899c70bc7988413a7ba11be79760dd796f04ec','first auditor','auditor',NULL,NULL,1806549987,'[]');
+INSERT INTO "api_tokens" VALUES(1798773988,'the hub',NULL,3,'12f409dd0e366565458f36e43ed1f666f4c586c9af4ee275493a527438bddaf0','coordinator','coordinator',NULL,NULL,1806549988,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798772878,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'33f0a04b8cf14d2182bfd34584d022f5',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x361a122f5dc68d81e215860387d5acca6ab6cafba0c8d696d36e9d3e6a91789a');
-INSERT INTO "audit_log" VALUES(2,1798772878,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d195836653a14c9b85ce2964f7ec8d22',NULL,'0x361a122f5dc68d81e215860387d5acca6ab6cafba0c8d696d36e9d3e6a91789a','0x5595c3b3d6ba69280610be3f144cd766baa682d7871226f1aa27fe41154b5ca0');
-INSERT INTO "audit_log" VALUES(3,1798772878,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'0628843e8de74085b527c450b53dbfc9',NULL,'0x5595c3b3d6ba69280610be3f144cd766baa682d7871226f1aa27fe41154b5ca0','0x68411d50ed91e3a4c409c0954f4fdab7ad4522d0a9365d3ae624afa69ee3518d');
-INSERT INTO "audit_log" VALUES(4,1798772878,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'4a68ec9d04cb42bcb491c5c0dcc052de',NULL,'0x68411d50ed91e3a4c409c0954f4fdab7ad4522d0a9365d3ae624afa69ee3518d','0x1c79e5027c5fc79de660a4b20743de25d1733b0c1ed41ce347645a926c935eb5');
-INSERT INTO "audit_log" VALUES(5,1798772880,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'6fae9a79a65a4814b104ec3302dd3407',NULL,'0x1c79e5027c5fc79de660a4b20743de25d1733b0c1ed41ce347645a926c935eb5','0x8c3db788e965be033859324f8e9906a83650399c4a461c9788dd118878fd5ca2');
+INSERT INTO "audit_log" VALUES(1,1798773987,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'2daa1c4092eb4ecba78ae3097dfbbfd9',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x15ebc2e52731d820184d6ca1a60085a08b0cfeb7093593945326f270fd6321a9');
+INSERT INTO "audit_log" VALUES(2,1798773987,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'26359e9d27b74b639fae9486f173e226',NULL,'0x15ebc2e52731d820184d6ca1a60085a08b0cfeb7093593945326f270fd6321a9','0x479835037039681c9f4da375ed7942e08d47a452c5502ec1e55aa4c0b82063fa');
+INSERT INTO "audit_log" VALUES(3,1798773988,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'4d745c1699f244988f7782ae11459b56',NULL,'0x479835037039681c9f4da375ed7942e08d47a452c5502ec1e55aa4c0b82063fa','0x8c96de4cc9440db9d0673ce51bbc167fb2dbb6c044c2061e47e113c6f407f258');
+INSERT INTO "audit_log" VALUES(4,1798773988,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'3a9136e7d1d648ffbe5727b998d74ab0',NULL,'0x8c96de4cc9440db9d0673ce51bbc167fb2dbb6c044c2061e47e113c6f407f258','0x8c3ff01b54c7f76105a248e3f46694e63828178ca43f66f55fc3b87ffd41c511');
+INSERT INTO "audit_log" VALUES(5,1798773989,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'370af02978774ec5b41d598dca953840',NULL,'0x8c3ff01b54c7f76105a248e3f46694e63828178ca43f66f55fc3b87ffd41c511','0x5116f4c238b467b092b34e72c159a41033618acd301dc3424e9c0bf81801dbff');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x91b1497cbe1473c9267aedc0492d6141076229a2c15de51c1b9b9be1740ad2e7');
-INSERT INTO "chain_blocks" VALUES(2,'0xb07be959a96da1c4a9a6026d19b37949288f4571d8c5c268260097b62bd5e8b8');
-INSERT INTO "chain_blocks" VALUES(3,'0xc61d4d0f279243e70fec57c12c00c891a31197c76d5ffae8608a4c77ebb9ea89');
-INSERT INTO "chain_blocks" VALUES(4,'0x905b96b49e93ab3983201a8c2f0447657a36965a11097a51d7b4cf48d2d5bca5');
-INSERT INTO "chain_blocks" VALUES(5,'0xdd6ebcd9c0c75b03100f21650f36f5dfa8434b8ab1a169571a167e2d1ee5b8cb');
-INSERT INTO "chain_blocks" VALUES(6,'0x689be32b16d2333fb45999c03783f18b5a34d1f5531a587506b39137c50accd9');
-INSERT INTO "chain_blocks" VALUES(7,'0xe37039590c84eced59d4de0bed52a30c320d114433542421501d7f86a759cae4');
-INSERT INTO "chain_blocks" VALUES(8,'0x75712b588658da252627d5d09322a2640cd2783d160ea12e50b603d07dfc2f15');
+INSERT INTO "chain_blocks" VALUES(1,'0xad56b81a759e122d180bb74abd5df84919575cdbcf45a3cd730b896a9826e440');
+INSERT INTO "chain_blocks" VALUES(2,'0x4ae09329a583b95152a51f24eb2286d50bd5fc0f28cc5ea1eeaf448c2ce6133c');
+INSERT INTO "chain_blocks" VALUES(3,'0x8ff76b47fb2f5a736f919e8390a287cd8b5cb08490c246668669d33703854fd1');
+INSERT INTO "chain_blocks" VALUES(4,'0x785ec28d7891fefaa7e3babd054b625b88f12b8750c74a2d4b92d5690e1abf49');
+INSERT INTO "chain_blocks" VALUES(5,'0xed0f578e2262376303a4e4aae64228c185d301569fc1e93e69aa90480a525e0a');
+INSERT INTO "chain_blocks" VALUES(6,'0x62a8e1a6136483f7ceffa2fc5795cae0d64977572270406dd2d3066bb12589b2');
+INSERT INTO "chain_blocks" VALUES(7,'0x6ee20eb32e1f0c97a4ad37f89453ef788c78f85b1216be7c657b51b960a026e8');
+INSERT INTO "chain_blocks" VALUES(8,'0x1a6eabe9a151f6c4b10d27cc505a91701cb29dec1e37e371a0ef6eb6e6f4f737');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x75712b588658da252627d5d09322a2640cd2783d160ea12e50b603d07dfc2f15','0xe37039590c84eced59d4de0bed52a30c320d114433542421501d7f86a759cae4',1798772880,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x1a6eabe9a151f6c4b10d27cc505a91701cb29dec1e37e371a0ef6eb6e6f4f737','0x6ee20eb32e1f0c97a4ad37f89453ef788c78f85b1216be7c657b51b960a026e8',1798773989,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x0E42a41F84039EDbF6Ae838647170Bb9BB773Edf"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x999F796E7A519BDBC57d8a969d4d9D9A4143B0D0"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -203,8 +203,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798772881,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798772881,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x0E42a41F84039EDbF6Ae838647170Bb9BB773Edf"}');
+INSERT INTO "event_stream" VALUES(1,1798773990,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798773990,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x999F796E7A519BDBC57d8a969d4d9D9A4143B0D0"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -324,6 +324,11 @@ CREATE TABLE rpc_endpoint_health (
 	fault VARCHAR(300), 
 	is_disputed BOOLEAN NOT NULL, 
 	PRIMARY KEY (position)
+);
+CREATE TABLE sent_notices (
+	digest VARCHAR(66) NOT NULL, 
+	day BIGINT NOT NULL, 
+	PRIMARY KEY (digest)
 );
 CREATE TABLE sessions (
 	kind VARCHAR(10) NOT NULL, 
@@ -471,9 +476,9 @@ CREATE TABLE worker_lease (
 	PRIMARY KEY (id)
 );
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
@@ -482,11 +487,11 @@ CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHE
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
