@@ -103,6 +103,7 @@ SUITES = {
     "compatibility": Suite(
         ("compatibility",), processes=1, prerequisites=("tests/compatibility/hardhat/node_modules/.ready",)
     ),
+    "soak": Suite(("soak",), processes=1),
     "network": Suite(("network",), processes=1),
     "release": Suite(("deploy/containers/test_release.py",), processes=1),
     "kubernetes": Suite(
