@@ -36,6 +36,8 @@ from tier_global.rounds.chain_view import JsonRpcChainView
 _TEMPLATES_INTERVAL_S = 60.0
 _MAX_TEMPLATES = 8
 """The hub alone chooses them, so they must not displace the council's tasks."""
+_REPORTED_CAUSES: tuple[WaitCause, ...] = ("decision", "too_few_hospitals", "server_unreachable")
+"""The waits for this network in which the hub only repeats, a little later, what the node has reported."""
 
 log = logging.getLogger("collegium.node")
 
@@ -266,12 +268,11 @@ class TaskTracker:
         if task.is_due or self.must_revoke(task):
             own.append(self._build_wait("network", "failed" if task.key in self.failed else "working"))
         own_waits = merge_waits(own, earlier.own_waits if earlier else ())
-        # The hub only repeats, a little later, what this network has reported about itself.
         others = [
             each
             for each in self._hub_waits.get(task.offer.task or 0, ())
             if each.party != "hospital"
-            and (each.name != self._config.network_name or each.cause in ("working", "not_connected"))
+            and (each.name != self._config.network_name or each.cause not in _REPORTED_CAUSES)
         ]
         offer = task.offer.model_copy(update={"waits": merge_waits([*own_waits, *others])})
         return task.model_copy(update={"offer": offer, "own_waits": own_waits})
