@@ -63,6 +63,7 @@ REQUEST_INTERVAL_S = 2.0
 """Minimum time between two identical requests to one node."""
 OPENING_GRACE_S = 15.0
 """Time for the hub to open a seal itself, capped at a quarter of the phase."""
+_WARNING_INTERVAL_S = 30.0
 _RETRY_NOW_CODES = ("too_early", "busy")
 _TRANSIENT_CODES = (
     "chain_unavailable",
@@ -165,7 +166,7 @@ class Coordinator:
             HubUnavailableError: The hub was unreachable for too long.
             HubRejectedError: The hub does not know the round or denies access to it.
         """
-        seen_s = in_time_s = entered_s = self.clock.monotonic_s()
+        seen_s = in_time_s = entered_s = next_warning_s = self.clock.monotonic_s()
         phase: Phase | None = None
         while True:
             now_s = self.clock.monotonic_s()
@@ -195,7 +196,9 @@ class Coordinator:
                 if self._is_waiting_for_work(view):
                     self.mailbox.wait(REPLY_WAIT_S)
             except HubUnavailableError as error:
-                log.warning("%s", error)
+                if now_s >= next_warning_s:
+                    log.warning("%s", error)
+                    next_warning_s = now_s + _WARNING_INTERVAL_S
                 if now_s - seen_s > HUB_TIMEOUT_S and self._left_s() < 0:
                     raise
             self.clock.sleep(TICK_S)
