@@ -40,7 +40,7 @@ from tests.support.operator_api import authorize
 
 HOSPITALS = (("north", "hospital-1"), ("north", "hospital-2"), ("south", "hospital-1"))
 NETWORKS = ("north", "south")
-PATIENTS = 1_000
+PATIENTS = 600
 """Of each hospital, at first. Every refresh adds a few."""
 _RESTART_DELAY_S = 5.0
 _MACHINE_PARTS = {"hospital": ("site",), "node": ("signer", "supernode", "server")}
@@ -181,7 +181,7 @@ def run_machines(folder: Path, rounds: int) -> Iterator[Machines]:
     (layout := RunLayout(folder)).make()
     rows = [row for seed in range(len(HOSPITALS)) for row in make_table(PATIENTS, 100 * seed)]
     options: dict[str, Any] = {"rounds": rounds // 2, "model_cache": folder / "models"}
-    private = collegium.draft(rows, kind="tabular-classification", private=True, **options)
+    private = collegium.draft(rows[:PATIENTS], kind="tabular-classification", private=True, **options)
     options["rounds"] = rounds - rounds // 2
     waived = collegium.draft(make_stays(PATIENTS), kind="tabular-regression", private=False, **options)
     studies = [

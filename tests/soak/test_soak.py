@@ -66,11 +66,14 @@ def machine(name: str) -> tuple[str, ...]:
     return name, f"{name}-api"
 
 
-EVENTS: tuple[Outage | Refresh, ...] = (
+SHORT_OUTAGES = (
     *(Outage(machine("-".join(each))) for each in HOSPITALS),
     Outage(machine("node-south")),
     *(Outage((name,)) for name in (*HUB_DAEMONS, "chain")),
     Outage((*HUB_DAEMONS, "chain")),
+)
+EVENTS: tuple[Outage | Refresh, ...] = (
+    *SHORT_OUTAGES,
     Outage(machine("south-hospital-1"), ("hospital", "hospital-1"), "south"),
     Outage(machine("node-north"), ("network", "north")),
     Outage(HUB_DAEMONS, ("hub", None)),
@@ -80,23 +83,27 @@ EVENTS: tuple[Outage | Refresh, ...] = (
 
 
 class Disturber:
-    """Causes the `EVENTS` in random order. Its generators yield whenever the observer should poll."""
+    """Causes all `EVENTS` in random order and quick succession, and then some more short outages.
+
+    Its generators yield whenever the observer should poll.
+    """
 
     def __init__(self, machines: Machines, observer: Observer) -> None:
         self._machines, self._observer, self._random = machines, observer, random.Random(SEED)
-        self.remaining = self._random.sample(EVENTS, len(EVENTS))
+        shuffled = self._random.sample(EVENTS, len(EVENTS))
+        self.remaining = [(0.2 * index / len(EVENTS), event) for index, event in enumerate(shuffled)]
+        """Each event, after the share of the rounds that must have been played."""
+        self.remaining += zip((0.4, 0.55, 0.7, 0.85), self._random.sample(SHORT_OUTAGES, 4), strict=True)
         self.all_up_since_s = time.monotonic()
 
     def run(self) -> Iterator[None]:
-        """Spread the events over the rounds. One can hit a consortium that has not yet recovered."""
+        """Cause the events until the tasks end. One can hit a consortium that has not yet recovered."""
         while self.remaining:
-            # The last rounds are left over, because they may pass during an event.
-            while sum(self._observer.played.values()) < 0.7 * ROUNDS * (
-                1 - len(self.remaining) / len(EVENTS)
-            ):
+            share, event = self.remaining.pop(0)
+            while sum(self._observer.played.values()) < int(share * ROUNDS):
                 yield
             yield from pass_time(self._random.uniform(0, 10))
-            report(str(event := self.remaining.pop(0)))
+            report(str(event))
             yield from self._refresh(event) if isinstance(event, Refresh) else self._interrupt(event)
             if not self._observer.open:
                 return
