@@ -919,7 +919,8 @@ class Hospital:
 
     def _read_task_view(self) -> TaskView:
         inbox = InboxState.read(self.settings.state_folder)
-        return TaskView(self.settings.site_file(), self.read_policy(), inbox, int(time.time()))
+        is_running = self.settings.has_kit and get_running_pid(Kit.load(self.settings.kit)) is not None
+        return TaskView(self.settings.site_file(), self.read_policy(), inbox, int(time.time()), is_running)
 
     def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
         try:

@@ -42,6 +42,7 @@ class TaskView:
     policy: Policy
     inbox: InboxState
     now_unix_s: int
+    is_site_running: bool
 
     def summarize(self, digest: str, spec: TaskSpec | None) -> TaskSummary:
         """Describe a task. The hospital's own part is up to date even if the site is not running."""
@@ -82,6 +83,8 @@ class TaskView:
 
     def _list_waits(self, offer: Offer, own: Participation) -> list[Wait]:
         if lost := self._find_disconnection():
+            if self.is_site_running:
+                return [Wait(party="network", cause="not_connected", since_unix_s=lost.since_unix_s)]
             return [lost]
         if (silent_unix_s := self.inbox.node_silent_since_unix_s) is not None:
             return [Wait(party="network", cause="not_connected", since_unix_s=silent_unix_s)]

@@ -2,6 +2,7 @@
 
 import json
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -151,6 +152,10 @@ def test_silence_of_the_node_or_the_site_is_a_wait(network: Network) -> None:
     network.offer()
     assert [(each.party, each.cause) for each in network.hospital.list_tasks()[0].waits] == [
         ("hospital", "not_connected")
+    ]
+    running = replace(network.hospital._read_task_view(), is_site_running=True)
+    assert [(each.party, each.cause) for each in running.summarize(SPEC.digest, SPEC).waits] == [
+        ("network", "not_connected")
     ]
     network.skew_s = 0
     network.exchange()
