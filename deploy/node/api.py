@@ -169,6 +169,14 @@ def get_task(summary: TaskDep) -> TaskSummary:
     return summary
 
 
+@read.get("/v1/tasks/{task}/lifecycle")
+def get_lifecycle(task: Id, node: NodeDep) -> TaskProgress:
+    """Get a task's state and waits as the node last saw them. This works while the chain is down."""
+    if (found := next((each for each in node.list_tasks() if each.task == task), None)) is None:
+        raise NotFoundError(f"the node does not track task {task}")
+    return found
+
+
 @operate.get("/v1/tasks/{task}/terms")
 def review_task(task: Id, node: NodeDep) -> TaskReview:
     """Describe the terms of a task that the node can approve. The node signs in to the hub for this."""

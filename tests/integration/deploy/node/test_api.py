@@ -1,16 +1,20 @@
 """A node's membership endpoints. `tests/e2e/test_operator_guide.py` covers those that need hub and chain."""
 
+import time
 from pathlib import Path
 
 import pytest
 
 from collegium.system.api_settings import ApiSettings
+from contracts.api.lifecycle import Offer, Wait
 from deploy.node.api import API
 from deploy.node.units import render_node_units
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.node.config import NodeConfig
+from tier_global.node.lifecycle import TaskList, TrackedTask
+from tier_global.supernode.supervisor import single_instance_lock
 from tier_local.network import Network
 from tier_local.provisioning.members import edit_members, read_members
 
@@ -39,6 +43,21 @@ def test_hospitals_are_added_and_removed(file: Path) -> None:
     assert [(site.name, site.policy_digest) for site in Network.read(file).sites] == [("south", digest)]
     assert read_members(file.with_name("members")) == {}
     assert file.read_text().startswith("# The operator's comment")
+
+
+def test_a_life_cycle_needs_no_chain(file: Path) -> None:
+    wait = Wait(party="chain", cause="not_connected", since_unix_s=1)
+    offer = Offer(spec_digest="0x" + "a" * 64, task=1, round=3, waits=(wait,))
+    (state_folder := NodeConfig.load(file).state_folder).mkdir(exist_ok=True)
+    tracked = TrackedTask(offer=offer, decision="ready", since_unix_s=1)
+    TaskList(tasks=[tracked], updated_unix_s=int(time.time())).write(state_folder)
+    client = open_client(API, file)
+
+    with single_instance_lock(NodeConfig.load(file)):
+        shown = client.get("/v1/tasks/1/lifecycle").json()
+
+    assert (shown["state"], shown["round"], shown["waits"]) == ("in_round", 3, [wait.model_dump()])
+    assert client.get("/v1/tasks/2/lifecycle").status_code == 404
 
 
 def test_last_hospital_stays_listed_but_loses_its_key(file: Path) -> None:
