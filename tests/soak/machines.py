@@ -139,21 +139,13 @@ class Machines:
     apis: dict[str, tuple[str, dict[str, str]]]
 
     def register(self, hospital: tuple[str, str], study: Study, version: int) -> None:
-        """Register an export as the hospital's staff would, while the site is running."""
+        """Register an export as the hospital's staff would. A version above 0 is a refresh."""
         name = f"{'-'.join(hospital)}-{study.dataset}-{version}.jsonl"
         file = write_rows(self.hub.layout.folder / "exports" / name, study.export(hospital, version))
-        options = (
-            str(file),
-            "--register",
-            f"--dataset={study.dataset}",
-            f"--spec={study.built.folder}/task.json",
+        options = (f"--dataset={study.dataset}", f"--spec={study.built.folder}/task.json")
+        self.run_at(
+            hospital, "dataset", str(file), "--register", *options, *(["--refresh"] if version else [])
         )
-        if study.built.spec.privacy:
-            self.run_at(hospital, "dataset", *options)
-        else:
-            # A waiver covers only the records for which it was given.
-            self.run_at(hospital, "dataset", *options, "--revoke-others")
-            self.run_at(hospital, "waive", study.dataset, "--yes")
 
     def run_at(self, hospital: tuple[str, str], *arguments: str) -> None:
         """Run a `collegium hospital` command."""
@@ -209,6 +201,7 @@ def run_machines(folder: Path, rounds: int) -> Iterator[Machines]:
         for hospital in HOSPITALS:
             machines.start_api("-".join(hospital), "hospital", layout.hospital_settings(*hospital))
             machines.register(hospital, second, 0)
+            machines.run_at(hospital, "waive", second.dataset, "--yes")
             grant = (f"--dataset={second.dataset}", f"--rounds={second.built.terms.rounds}")
             machines.run_at(hospital, "approve", f"--spec={second.built.folder}/task.json", *grant, "--yes")
         for study in studies:

@@ -69,10 +69,8 @@ class Observer:
 
     def read_task(self, api: str, study: Study) -> Any:
         """Return a task's life cycle as one party shows it, or None if its API is down."""
-        if api == HUB:
+        if api == HUB or api.startswith("node-"):
             return self._get(api, f"tasks/{study.number}/lifecycle")
-        if api.startswith("node-"):
-            return self._get(api, f"tasks/{study.number}")
         page = self._get(api, "tasks")
         return page and next(each for each in page["items"] if each["digest"] == study.built.spec.digest)
 
@@ -98,5 +96,5 @@ class Observer:
             return None
         if response.is_success:
             return response.json()
-        self.note_problem(f"{api} responded to {path} with {response.status_code}: {response.text}")
+        self.note_problem(f"{api} responded to {path} with {response.status_code}")
         return None

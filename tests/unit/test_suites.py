@@ -1,4 +1,4 @@
-"""Every test has a suite, and CI runs every suite that needs no real GPU."""
+"""Every test has a suite, and CI runs every suite but `soak` and `real-gpu`."""
 
 import argparse
 import re
@@ -25,7 +25,7 @@ def test_the_suites_name_existing_paths() -> None:
 
 def test_ci_runs_every_suite_in_turn() -> None:
     (named,) = re.findall(r"^make test SUITE=(\S+),rotation$", (REPOSITORY / ".ci/run").read_text(), re.M)
-    assert {"core", *parse_suites(named), *ROTATION} == set(parse_suites("all"))
+    assert {"core", *parse_suites(named), *ROTATION} == set(parse_suites("all")) - {"soak"}
 
 
 def test_the_contributing_guide_lists_every_suite() -> None:
