@@ -3,12 +3,14 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from playwright.sync_api import Page, expect
 
 from collegium.machine.api.app import create_app
 from collegium.machine.api.store import ApiStore, Scope, TokenRequest
+from contracts.api.lifecycle import Offer, OfferList, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from tests.browser.chromium import NARROW, WIDE, Tabs, served, violations
@@ -17,6 +19,7 @@ from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_success
 from tests.support.task_specs import changed
 from tier_local.hospital.api import API
+from tier_local.site.offers import Inbox
 from tier_local.site.policy.approval import store_offered_task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -124,6 +127,20 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.press("Sign out")
     page.reload()
     expect(page.get_by_label("API token")).to_be_visible()
+
+
+def test_every_cause_of_a_wait_is_shown(console: Console, task: DraftedTask) -> None:
+    waits = tuple(
+        Wait(party="network", name=f"n{number}", cause=cause, since_unix_s=1_800_000_000)
+        for number, cause in enumerate(get_args(WaitCause))
+    )
+    running = Offer(spec_digest=task.spec.digest, task=1, round=2, waits=waits)
+    template = Offer(spec_digest=console.offer(changed(task.spec, name="counts")), task=None)
+    Inbox(console.site.hospital.settings.site_file()).update(OfferList(offers=(running, template)))
+    console.sign_in(Scope.REVIEW)
+    console.check("waits", "In round 2", *(each.describe().removeprefix("network ") for each in waits))
+    console.visit("counts")
+    assert [each.is_checked() for each in console.page.locator("[name=use]").all()] == [False, False, True]
 
 
 def test_an_operator_sees_what_happened_and_pauses(console: Console, task: DraftedTask) -> None:

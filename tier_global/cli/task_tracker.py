@@ -36,7 +36,12 @@ from tier_global.rounds.chain_view import JsonRpcChainView
 _TEMPLATES_INTERVAL_S = 60.0
 _MAX_TEMPLATES = 8
 """The hub alone chooses them, so they must not displace the council's tasks."""
-_REPORTED_CAUSES: tuple[WaitCause, ...] = ("decision", "too_few_hospitals", "server_unreachable")
+_REPORTED_CAUSES: tuple[WaitCause, ...] = (
+    "decision",
+    "hospitals_not_ready",
+    "too_few_hospitals",
+    "server_unreachable",
+)
 """The waits for this network in which the hub only repeats, a little later, what the node has reported."""
 
 log = logging.getLogger("collegium.node")

@@ -39,6 +39,7 @@ const CAUSES = {
   paused: "has paused the work",
   server_unreachable: "cannot reach its own server",
   too_few_hospitals: "has too few hospitals that are ready",
+  hospitals_not_ready: "has approved, and waits for its hospitals",
   too_few_networks: "has too few networks that take part",
   refused: "has refused",
   notice_period: "was admitted too recently to take part",
