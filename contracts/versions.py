@@ -72,9 +72,9 @@ HUB_SETTINGS = Format("hub-settings", 1)
 NODE_SETTINGS = Format("node-settings", 1)
 HOSPITAL_SETTINGS = Format("hospital-settings", 1)
 NODE_MESSAGES = Format("node", 1)
-"""What a hub and a node exchange."""
+"""The messages between a hub and a node."""
 SITE_MESSAGES = Format("site", 1)
-"""What a network's server exchanges with its sites and its node."""
+"""The messages between a network's server, its sites and its node."""
 
 
 def parse_series(version: str) -> tuple[int, int]:

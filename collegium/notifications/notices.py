@@ -41,7 +41,7 @@ class Notice:
 
 @dataclass(frozen=True)
 class TaskNews:
-    """What people may need to know about one task.
+    """The facts about one task that may call for a notice.
 
     Attributes:
         id: The task's number, or the digest of a spec that has none.

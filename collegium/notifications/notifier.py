@@ -16,14 +16,14 @@ from contracts.digests import sha256_digest
 from contracts.protocol.terms import DAY_S
 
 INTERVAL_S = 15
-"""How often a party looks for notices."""
+"""Interval between checks for notices."""
 MAX_NOTICES = 50
 """Per message. The others go into the next one."""
 MESSAGE_BURST, MESSAGE_INTERVAL_S = 10, 300
 """Per destination, because another party can invent any number of offers and waits."""
 MAX_RETRY_DELAY_S = 900
 KEPT_DAYS = 30
-"""How long a sent notice is remembered after it has ceased to apply."""
+"""Retention time of a sent notice after it has ceased to apply."""
 
 logger = logging.getLogger(__name__)
 

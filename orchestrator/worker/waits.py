@@ -31,7 +31,7 @@ from orchestrator.tasks.tables import WaitRecord
 
 INTERVAL_S = 2
 OVERDUE_S = 45
-"""How long the hub or the chain may take for its next step."""
+"""Time limit for the next step of the hub or the chain."""
 
 _HOSPITAL_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 _ABSENCE_CAUSES: dict[str, WaitCause | None] = {
@@ -48,7 +48,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Readiness:
-    """What the hub needs for a round, apart from the chain. `online` is None if every node counts as such."""
+    """The hub's off-chain prerequisites for a round. `online` is None if every node counts as such."""
 
     has_gas: bool = True
     has_coordinator: bool = True

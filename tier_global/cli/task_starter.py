@@ -1,4 +1,4 @@
-"""What a running node does once its hospitals are ready: sign a task's approval, or count for a template."""
+"""Signing a task's approval, or counting for a template, once the hospitals are ready."""
 
 import logging
 import tempfile
