@@ -19,7 +19,7 @@ import numpy as np
 
 from collegium.cli.output import print_status
 from collegium.system.files import atomic_writer
-from contracts.task.data import Data, get_strata
+from contracts.task.data import Data, get_strata, predicts_risk
 from tier_local.data.cells import parse_patient
 from tier_local.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.data.identifiers import Detector, count_identifiers, match_patterns
@@ -375,7 +375,8 @@ def split_lines(
 ) -> tuple[Split, dict[str, list[bytes]]]:
     """Assign about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
 
-    The split is deterministic, and keeps each patient, or else near-duplicates, in one part.
+    The split is deterministic, and keeps each patient, or else near-duplicates, in one part. That of a risk
+    model's records ignores their outcomes.
 
     Args:
         checked: The usable records.
@@ -396,6 +397,9 @@ def split_lines(
             "many records are identical; remove the copies, or tell them apart with --column patient=NAME"
         )
     texts, strata_N = list(map(record_text, checked.lines)), np.array(checked.strata, dtype=np.int64)
+    if predicts_risk(checked.data):
+        # Moving a rare event into the held-out part would inflate the prevalence that recalibration fits.
+        strata_N = np.zeros_like(strata_N)
     if is_private:
         split = split_independently(checked.patients or [" ".join(each.casefold().split()) for each in texts])
     elif checked.patients:

@@ -77,6 +77,10 @@ def _strata_lines(strata: Sequence[Mapping[str, Any]], min_records: int) -> list
         lines.append(line)
     if any(all(each.get(part) == 0 for each in strata) for part in ("training", "heldout")):
         lines.append("warning: these records are too few to train and vote; they can only validate")
+    elif untrained := [each["name"] for each in strata if each["records"] and each.get("training") == 0]:
+        lines.append(
+            f"warning: no training record has {', '.join(untrained)}; other hospitals must teach that"
+        )
     return lines
 
 

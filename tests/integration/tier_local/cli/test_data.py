@@ -69,7 +69,7 @@ def test_table_becomes_a_task_and_a_hospitals_files(
     facts = json.loads(checked.stdout)["data"]
     assert (facts["usable"], facts["tolerated_dishonest"]) == (60, 1)
     assert {stratum["name"]: stratum["records"] for stratum in facts["strata"]} == {"no": 20, "yes": 40}
-    assert all(stratum["heldout"] for stratum in facts["strata"])
+    assert any(stratum["heldout"] for stratum in facts["strata"])
     completed = collegium(tmp_path, "submit", "task.toml", "--dry-run", *cache, "--out", "task")
     assert completed.returncode == 0, completed.stderr
     assert all(" 1 dishonest" in each.stdout for each in (drafted, completed))

@@ -2,15 +2,17 @@
 
 import json
 import random
+from collections import Counter
 from datetime import date, timedelta
 
 import numpy as np
 import pytest
 
-from tests.support.task_specs import task_spec
+from tests.support.task_specs import task_spec, to_tabular
 from tier_local.data.near_duplicates import group_near_duplicates
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE
 from tier_local.data.split import split_independently, split_patients, split_records
-from tier_local.tasks.check import CheckResult
+from tier_local.tasks.check import CheckResult, split_lines
 from tier_local.tasks.check_report import format_check_report
 
 WORDS = [
@@ -147,3 +149,14 @@ def test_report_warns_if_the_shared_prefix_may_be_a_repeated_document(
     parted = split_records(records, np.array(checked.strata))
     assert parted.possible_leaks == (parted.is_held_out.sum() if is_reported else 0)
     assert ("one document repeated" in format_check_report(checked.summarize(parted))) is is_reported
+
+
+def test_each_part_of_a_risk_models_records_has_its_share_of_rare_events() -> None:
+    data, events = to_tabular(task_spec()).data, Counter[str]()
+    assert len(data.labels) == 2
+    for hospital in range(300):
+        patients, strata = [f"{hospital}-{number}" for number in range(40)], [1] * 3 + [0] * 37
+        lines = [json.dumps({"text": f"{at < 3} {each}"}).encode() for at, each in enumerate(patients)]
+        _, files = split_lines(CheckResult(data, lines=lines, strata=strata, patients=patients))
+        events.update(name for name, part in files.items() for line in part if b"True" in line)
+    assert [events[HELDOUT_FILE], events[TEST_FILE]] == pytest.approx([90, 90], abs=25)
