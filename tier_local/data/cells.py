@@ -14,6 +14,8 @@ from typing import Any
 
 from tier_local.data.records import InvalidRecordError, is_plain_patient_id, normalize_patient_id
 
+NULL_CELLS = ("NULL", "NaN", "nan", "<NA>", "\\N")
+"""CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
 _MISSING = ("", "na", "n/a", "?", ".")
 # "Na" is sodium.
 MISSING_CATEGORIES = (*_MISSING, "NA", "N/A")

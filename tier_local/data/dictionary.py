@@ -48,8 +48,10 @@ class CellReader:
         self.name, self.column = name, column
         self.own = own = own or ColumnMapping()
         self._values = {parse_category(name, key): value for key, value in own.values.items()}
-        self._missing_texts = {code.casefold() for code in column.missing_values + own.missing_values}
-        self._missing_numbers = {*column.missing_numbers, *own.missing_numbers}
+        codes = [each for each in column.missing_values if not self._is_measurement(each)]
+        missing = column.model_copy(update={"missing_values": (*codes, *own.missing_values)})
+        self._missing_texts = {code.casefold() for code in missing.missing_values}
+        self._missing_numbers = set(missing.missing_numbers)
         self._notation = own if own.model_fields_set & {"decimal_char", "group_char"} else column
         spellings: dict[str, list[str]] = {}
         for category in column.categories:
@@ -77,6 +79,22 @@ class CellReader:
         is_invalid = finding is Finding.UNLISTED and not self.column.allow_other
         return None if is_invalid or finding is Finding.OUT_OF_RANGE else value
 
+    @property
+    def _has_own_unit(self) -> bool:
+        return (self.own.factor, self.own.offset) != (1, 0)
+
+    def _to_task_unit(self, number: float) -> float:
+        return float(f"{self.own.factor * number + self.own.offset:.10g}")
+
+    def _is_measurement(self, code: str) -> bool:
+        """Return whether a task's missing code is an ordinary value in the site's unit, like 99 µmol/L."""
+        try:
+            number = self._to_task_unit(float(code))
+        except ValueError:
+            return False
+        low, high = self.column.typical or (0, math.inf)
+        return self._has_own_unit and number in self.column.constraints and low <= number <= high
+
     def _read_category(self, cell: Any) -> tuple[str | None, Finding | None]:
         if (text := parse_category(self.name, cell)) in self._values:
             text = parse_category(self.name, self._values[text])
@@ -102,8 +120,8 @@ class CellReader:
             return cell, Finding.DECIMAL_COMMA if has_comma else Finding.NOT_A_NUMBER
         if math.isnan(number) or number in self._missing_numbers:
             return None, None
-        if not is_mapped and (self.own.factor, self.own.offset) != (1, 0):
-            number = float(f"{self.own.factor * number + self.own.offset:.10g}")
+        if not is_mapped and self._has_own_unit:
+            number = self._to_task_unit(number)
         if number not in self.column.constraints or (self.column.type == "integer" and number % 1):
             return number, Finding.OUT_OF_RANGE
         return int(number) if number.is_integer() else number, Finding.LIMIT if signs else None

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
 
+from tier_local.data.cells import NULL_CELLS
 from tier_local.data.fhir import decode_attachments
 from tier_local.data.image_files import METADATA_FILES, ImageFile, has_images, list_files
 from tier_local.data.records import InvalidRecordError
@@ -51,8 +52,6 @@ _TABLE_MAGIC: Mapping[bytes, FileFormat] = {
 """Magic bytes of Parquet, Arrow streams (from `datasets`' `save_to_disk`) and Feather files."""
 _OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
 _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
-_MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
-"""CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
 _SPLIT_FOLDER = re.compile("train(ing)?|test(ing)?|val(id(ation)?)?|dev", re.IGNORECASE)
 _CHUNK_BYTES = 1 << 20
 _MAX_CHARACTERS = 1 << 24
@@ -488,7 +487,9 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
                 position, InvalidRecordError("the record", "the number of fields differs from the header")
             )
         else:
-            yield Row(position, {n: None if c in _MISSING else c for n, c in zip(names, cells, strict=False)})
+            yield Row(
+                position, {n: None if c in NULL_CELLS else c for n, c in zip(names, cells, strict=False)}
+            )
 
 
 def _table_rows(path: Path, file_format: FileFormat) -> Iterator[Row]:

@@ -16,15 +16,15 @@ from numpy.typing import NDArray
 
 from collegium.system.files import atomic_write
 from contracts.task.dictionary import Column
-from tier_local.data.cells import MISSING_CATEGORIES, format_csv, normalize_label
+from tier_local.data.cells import MISSING_CATEGORIES, NULL_CELLS, format_csv, normalize_label
 from tier_local.kinds.features import Scale
 from tier_local.kinds.model_card import escape_markdown
 
 COEFFICIENTS_FILE = "coefficients.csv"
 MAX_Z_SCORE = 10.0
 """Limits the effect of a typing error."""
-_NULLS = ("None", "nan", "<NA>", "NULL")
-"""ONNX Runtime turns Python's and pandas's missing values into the first three."""
+_NULLS = ("None", *NULL_CELLS)
+"""ONNX Runtime turns Python's None into text, so unlike in a file, the text counts as missing."""
 _COEFFICIENTS_USAGE = f"""`{COEFFICIENTS_FILE}` has the same model in raw units. For each `outcome`, add up:
 
 * the `intercept`;

@@ -14,7 +14,10 @@ import collegium
 from collegium import InvalidInputError, Task
 from collegium.cli.main import app
 from contracts.task.data import ChatData
+from contracts.task.dictionary import Column
 from tests.support.kind_data import Rows, make_follow_up, make_images, make_series, write_rows
+from tier_local.data.dictionary import CellReader
+from tier_local.data.mapping import ColumnMapping
 from tier_local.data.records import Record
 from tier_local.data.subgroups import assign_subgroups, list_subgroups
 from tier_local.errors import DictionaryError
@@ -289,3 +292,11 @@ def test_the_guides_files_fit_together() -> None:
     row = {"PATNR": 7, "ALTER": "> 89", "KREA": "100,0", "sex": "w", "status": "verstorben"}
     (record,) = task.update(**settings).check([row], mapping=mapping).records
     assert record.fields == {"age": 90, "creatinine": 1.131, "sex": "Female", "status": "Expired"}
+
+
+def test_a_missing_code_of_the_task_can_be_a_measurement_in_the_sites_unit() -> None:
+    column = Column(type="number", missingValues=("99", "-1", "9999"), typical=(0.5, 4.0))
+    cells = ["99", 99, "-1", 9999]
+    assert list(map(CellReader("creatinine", column).convert, cells)) == [None] * 4
+    in_micromoles = CellReader("creatinine", column, ColumnMapping(factor=0.01))
+    assert list(map(in_micromoles.convert, cells)) == [0.99, 0.99, None, None]
