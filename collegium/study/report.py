@@ -4,7 +4,7 @@ import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
@@ -15,7 +15,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares, predicts_risk
 from contracts.validation.estimates import Z_95
 from contracts.validation.results import Validation
-from contracts.validation.risks import MIN_EVENTS
+from contracts.validation.risks import MAIN_THRESHOLDS, MIN_EVENTS
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; style-src 'unsafe-inline'; form-action 'none'; frame-ancestors 'none'"
@@ -81,6 +81,8 @@ class Study:
             noise_floor=excess,
             shortfall=shortfall,
             plots=curves and CurvePlots(curves, _format_number),
+            build_plots=partial(CurvePlots, number=_format_number),
+            thresholds=MAIN_THRESHOLDS,
             sites=Forest.from_sites(self.validation),
             subgroups=Forest.from_subgroups(self.validation),
         )

@@ -34,8 +34,8 @@ class CohortResult(ResponseModel):
     """A model's metrics on a set of test patients, the most important one first.
 
     `metrics` is empty if the patients or events are too few. Only risks have `events`, `curves` and
-    `baselines`, which are the metrics of predicting the prevalence. Networks, hospitals and subgroups have no
-    `curves`, which would give their risk bins away.
+    `baselines`, which are the metrics of predicting the prevalence. The `curves` of networks, hospitals and
+    subgroups have no `roc` and few other points, because more would give their risk bins away.
     """
 
     patients: int
@@ -46,8 +46,10 @@ class CohortResult(ResponseModel):
     curves: RiskCurves | None = None
 
     @classmethod
-    def compute(cls, cohort: CohortStatistics, recalibration: Recalibration, *, curves: bool = True) -> Self:
-        """Compute the metrics of a cohort's statistics."""
+    def compute(
+        cls, cohort: CohortStatistics, recalibration: Recalibration, *, is_part: bool = False
+    ) -> Self:
+        """Compute the metrics of all test patients or, with `is_part`, of some of them."""
         patients, records = max(0, cohort.patients), max(0, cohort.records)
         table = RiskTable.from_statistics(cohort).recalibrate(recalibration)
         if not table.is_informative:
@@ -62,7 +64,7 @@ class CohortResult(ResponseModel):
             },
             events=round(table.events),
             baselines=table.compute_baselines(),
-            curves=table.compute_curves() if curves else None,
+            curves=table.compute_curves(is_coarse=is_part),
         )
 
 
@@ -121,7 +123,7 @@ class Validation(ResponseModel):
 
         def compute_all(groups: Mapping[str, CohortStatistics]) -> dict[str, CohortResult]:
             return {
-                name: CohortResult.compute(each, recalibration, curves=False) for name, each in groups.items()
+                name: CohortResult.compute(each, recalibration, is_part=True) for name, each in groups.items()
             }
 
         return cls(
@@ -136,7 +138,7 @@ class Validation(ResponseModel):
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
                     absent_sites=each.absent_sites,
-                    result=CohortResult.compute(each.statistics.test, recalibration, curves=False),
+                    result=CohortResult.compute(each.statistics.test, recalibration, is_part=True),
                     hospitals=compute_all(each.hospitals),
                 )
                 for name, each in reports.items()

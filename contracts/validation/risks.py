@@ -28,8 +28,10 @@ MIN_EVENTS = 5
 _Array = NDArray[np.float64]
 _OFFSETS_Q = np.linspace(-math.sqrt(2), math.sqrt(2), 5)
 """Evenly spaced, with a standard deviation of 1."""
+MAIN_THRESHOLDS = (0.01, 0.05, 0.1, 0.2, 0.5)
+"""The risks at which tables, and coarse curves, give the net benefit."""
 _THRESHOLDS = (0.005, 0.01, 0.02, 0.03, *(step / 20 for step in range(1, 20)))
-_MAX_ROC_POINTS, _MAX_CALIBRATION_POINTS = 50, 10
+_MAX_ROC_POINTS, _MAX_CALIBRATION_POINTS, _MAX_COARSE_POINTS = 50, 10, 4
 _MAX_NEWTON_STEPS = 60
 _MIN_SLOPE, _MAX_SLOPE = 0.05, 20.0
 
@@ -203,12 +205,16 @@ class RiskTable:
             "loss_nats": -sum(each * math.log(each) for each in (prevalence, 1 - prevalence)),
         }
 
-    def compute_curves(self) -> RiskCurves:
-        """Return the ROC, calibration and decision curves."""
+    def compute_curves(self, *, is_coarse: bool = False) -> RiskCurves:
+        """Return the ROC, calibration and decision curves.
+
+        Coarse ones show less of single risk bins. They have no ROC curve, only `MAIN_THRESHOLDS`, and up to
+        four calibration points, each with at least twice the records.
+        """
         return RiskCurves(
-            roc=tuple(self._trace_roc()),
-            calibration=tuple(self._trace_calibration()),
-            net_benefit=tuple(map(self._compute_net_benefit, _THRESHOLDS)),
+            roc=() if is_coarse else tuple(self._trace_roc()),
+            calibration=tuple(self._trace_calibration(is_coarse)),
+            net_benefit=tuple(map(self._compute_net_benefit, MAIN_THRESHOLDS if is_coarse else _THRESHOLDS)),
         )
 
     def _compute_auroc(self) -> Estimate:
@@ -254,11 +260,12 @@ class RiskTable:
         for at in np.unique(lengths_T.searchsorted(np.linspace(0, lengths_T[-1], _MAX_ROC_POINTS))):
             yield RocPoint(false_positive_rate=false_T[at], true_positive_rate=true_T[at])
 
-    def _trace_calibration(self) -> Iterator[CalibrationPoint]:
+    def _trace_calibration(self, is_coarse: bool) -> Iterator[CalibrationPoint]:
         """Yield groups of whole bins, so that their events are counted and not estimated."""
         count = np.clip(
             min(self.events, self.records - self.events) // MIN_EVENTS, 1, _MAX_CALIBRATION_POINTS
         )
+        count = np.clip(count // 2, 1, _MAX_COARSE_POINTS) if is_coarse else count
         sizes_C, risks_C = self.events_C + self.non_events_C, self._risks_CQ.mean(axis=1)
         ranks_C, weights_C = np.unique(risks_C, return_inverse=True)[1], sizes_C.clip(min=0)
         tied = np.bincount(ranks_C, weights_C)

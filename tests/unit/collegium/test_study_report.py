@@ -158,3 +158,16 @@ def test_extreme_reports_give_a_result_that_can_be_stored_and_shown(seed: int) -
         reports[name] = REPORT.model_copy(update=changes)
     stored = Validation.model_validate_json(Validation.combine(reports).model_dump_json())
     assert not re.search(r"\b(nan|inf)\b", Study(SPEC, stored).render())
+
+
+def test_each_network_gets_its_own_calibration_curve_and_net_benefit() -> None:
+    other = build_report(SPEC.digest, REPORT.model_digest, bias=-1)
+    validation = Validation.combine({"north": REPORT, "south": other})
+    html = Study(SPEC, validation).render()
+    north, south = (each.result.curves for each in validation.networks.values())
+    assert north.calibration != south.calibration
+    assert north.roc == ()
+    for name, curves in (("north", north), ("south", south)):
+        assert f'aria-label="Calibration, {name}"' in html
+        benefit = curves.net_benefit[0].model
+        assert f"{benefit.value:.2f} ({benefit.low:.2f} to {benefit.high:.2f})" in html
