@@ -59,6 +59,7 @@ from tier_local.files import DEFAULT_CACHE, make_output_folder, read_input
 from tier_local.kinds.base import AnyKind, ExportOptions
 from tier_local.kinds.registry import load_exam, load_kind
 from tier_local.models.model_cache import find as find_base_model
+from tier_local.models.model_files import require_same_model
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
@@ -500,7 +501,7 @@ class Run:
             adapter: One of `adapters`. Default: `default_adapter`.
             merged: Merge the adapter into the base model. A task that trains all weights always does.
             base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
-                or a folder. Default: the task's base model, if it is from Hugging Face.
+                or a folder, which must have the same weights. Default: the task's, if it is from there.
             rounds: The number of rounds that the card states. Default: the run's, if known.
             recalibration: False leaves out any recalibration.
         """
@@ -635,6 +636,8 @@ class Run:
     def _name_base_model(self, requested: str | None) -> tuple[str, str | None]:
         """Return the name and revision by which other machines can load the base model."""
         if requested is not None and Path(requested).is_dir():
+            if own := find_base_model(self.spec.base_model, self.model_cache):
+                require_same_model(Path(requested), own)
             return str(Path(requested).resolve()), None
         if requested is not None:
             name, _, revision = requested.partition("@")

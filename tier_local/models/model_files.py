@@ -9,6 +9,7 @@ SHA-256, because the set of files that Transformers and PEFT read changes betwee
 settings that point a loader at another file, are rejected.
 """
 
+import filecmp
 import json
 import re
 import shutil
@@ -94,6 +95,14 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
             f"{IMAGE_PROCESSOR_FILE}"
         )
     return tuple(sorted((*weights, *small)))
+
+
+def require_same_model(folder: Path, cached: Path) -> None:
+    """Raise `InvalidInputError` unless a folder has the weights and the config of a cached model."""
+    for name in (CONFIG_FILE, *_weight_files(cached)):
+        with explain_os_error(f"cannot compare {folder / name} with the task's base model"):
+            if not (folder.samefile(cached) or filecmp.cmp(folder / name, cached / name, shallow=False)):
+                raise InvalidInputError(f"{folder} is not the task's base model: its {name} differs")
 
 
 def copy_companion_files(model_folder: Path, folder: Path) -> None:

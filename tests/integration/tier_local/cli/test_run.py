@@ -164,6 +164,10 @@ def test_a_peft_folder_or_a_run_is_compared_with_its_own_settings(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
     run = Run.load(trained_task.run, trained_task.cache)
+    other = shutil.copytree(trained_task.model, tmp_path / "other")
+    (other / "model.safetensors").write_bytes((other / "model.safetensors").read_bytes()[:-1] + b"\x55")
+    with pytest.raises(InvalidInputError):
+        run.export(tmp_path / "export", base=str(other))
     exported = run.export(tmp_path / "export", base=str(trained_task.model))
     AutoPeftModelForCausalLM.from_pretrained(exported).save_pretrained(mine := tmp_path / "mine")
     rows = [{"prompt": f"Case {number}?", "completion": COMPLETION} for number in range(4)]
