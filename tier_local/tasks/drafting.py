@@ -234,7 +234,9 @@ def draft(
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
         settings = packaged.fit(settings) if packaged else settings
-        task = Task(Draft.parse(settings).shorten().settings, cache)
+        task = Task((parsed := Draft.parse(settings)).shorten().settings, cache)
+        if config is not None and epsilon is None:
+            config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
     _report(task, warn)
     return task

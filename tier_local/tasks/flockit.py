@@ -12,6 +12,7 @@ from pydantic import BaseModel, PositiveInt, ValidationError
 from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.task.adapter import LM_HEAD
 from contracts.task.defaults import Settings, limit_learning_rate, merge_settings
+from contracts.task.training import Training
 from tier_local.errors import InvalidInputError
 from tier_local.files import read_user_text
 
@@ -167,6 +168,18 @@ class FlockitConfig:
         if (rate := values.proposer_learning_rate) and rate > (limit := limit_learning_rate(settings, rate)):
             warn(f"warning: above a learning rate of {limit:g}, a model memorizes more of its records")
         return merge_settings(settings, _drop_unset(chosen))
+
+    def warn_of_step_limits(self, training: Training, records: int, warn: Callable[[str], None]) -> None:
+        """Name the key of the epochs if a task's limits change them for a hospital of this many records."""
+        name, _ = self.entries.get("proposer_num_epochs", (None, None))
+        if name and (steps := training.count_steps(records)) != (
+            asked := training.count_epoch_steps(records)
+        ):
+            setting = "steps" if steps < asked else "min_inner_steps"
+            warn(
+                f"warning: {sanitize_line(name)} asks for {asked} steps per round on {records} records, but "
+                f"training.{setting} makes that {steps}"
+            )
 
     def _find_unmet(
         self, settings: Settings, context_length: int | None, *, has_model: bool

@@ -175,8 +175,8 @@ class Script:
         self._warn(f"publish the script with: collegium plugin publish {self.plugin.wheel_file}")
         changes: dict[str, Any] = {"trainer_key_prefix": prefix or None}
         if steps and not _takes_steps(spec):
-            needed = math.ceil(steps * max(1, _LARGER_HOSPITAL * settings["hospital_size"] / len(sample)))
-            changes |= {"epochs": False, "steps": min(needed, _MAX_STEPS)}
+            limit = choose_step_limit(steps, len(sample), settings["hospital_size"], self._warn)
+            changes |= {"epochs": False, "steps": limit}
         return merge_settings(settings, {"training": changes})
 
     def _train(
@@ -316,3 +316,22 @@ def _list_values(value: JsonValue) -> Iterator[str | float]:
             yield from _list_values(each)
     elif value is not None:
         yield value
+
+
+def choose_step_limit(steps: int, records: int, hospital_size: int, warn: Callable[[str], None]) -> int:
+    """Return `training.steps` for a script that took `steps` on a sample of `records`.
+
+    Raises:
+        InvalidInputError: A hospital of `hospital_size` records would exceed the default policy's limit.
+    """
+    needed = math.ceil(steps * max(1, _LARGER_HOSPITAL * hospital_size / records))
+    max_records = _MAX_STEPS * records // steps
+    problem = (
+        f"with more than about {max_records:,} records, the script may exceed the {_MAX_STEPS:,} steps per "
+        "round that a hospital permits by default; let it take {steps}, larger batches or fewer epochs"
+    )
+    if hospital_size > max_records:
+        raise InvalidInputError(problem)
+    if needed > _MAX_STEPS:
+        warn(f"warning: {problem}")
+    return min(needed, _MAX_STEPS)

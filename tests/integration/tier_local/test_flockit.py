@@ -55,7 +55,8 @@ def draft_from(
 def test_each_key_is_honoured_or_named(tmp_path: Path) -> None:
     task, unmet = draft_from(tmp_path, {})
     spec = task.build(tmp_path / "task").spec
-    assert unmet == {"lora_dropout", "new_option"}
+    assert unmet == {"lora_dropout", "new_option", "proposer_num_epochs"}, "two steps are too few"
+    assert "proposer_num_epochs" not in draft_from(tmp_path, {"train_args": {"proposer_num_epochs": 12}})[1]
     assert (spec.name, spec.base_model.precision, spec.data.max_tokens) == ("ward-notes", "nf4", 60)
     assert (spec.adapter.rank, spec.adapter.alpha, len(spec.manifest.tensors)) == (4, 4, 2 * (2 * 7 + 1))
     training = spec.training

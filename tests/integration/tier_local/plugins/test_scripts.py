@@ -16,7 +16,7 @@ from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.script import ScriptModel
-from tier_local.tasks.scripts import Script
+from tier_local.tasks.scripts import Script, choose_step_limit
 
 pytestmark = pytest.mark.slow
 
@@ -219,3 +219,11 @@ def test_the_guides_commands_train_the_example(tmp_path: Path) -> None:
     subprocess.run(["sh", "-ec", commands], cwd=tmp_path, env=os.environ | settings, check=True)
     run = collegium.Run.load(tmp_path / "run", tmp_path / "models")
     assert [each["prediction"] for each in run.predict([{"risk": -2}, {"risk": 2}])] == ["0", "1"]
+
+
+def test_a_step_limit_that_leaves_too_little_room_is_reported() -> None:
+    warnings: list[str] = []
+    assert (choose_step_limit(10, 20, 1000, warnings.append), warnings) == (2000, [])
+    assert (choose_step_limit(10, 20, 10_000, warnings.append), len(warnings)) == (10_000, 1)
+    with pytest.raises(InvalidInputError):
+        choose_step_limit(10, 20, 30_000, warnings.append)
