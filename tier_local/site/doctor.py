@@ -21,6 +21,7 @@ from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusal
 from tier_local.messages import JOB_KIND_LABELS
 from tier_local.report import PROGRESS_FILE
 from tier_local.site.cache import SiteCache
+from tier_local.site.gpu_queue import is_gpu_in_use
 from tier_local.site.idle import evict_idle_models
 from tier_local.site.model import load_task_kind, select_workers
 from tier_local.site.permit import LocalWork, SitePolicy
@@ -43,6 +44,9 @@ def _check_device(site: SiteFile) -> Check:
         require_attention(site.attn_implementation, device)
         return ok("device", describe_device(device))
     except InnerRoundError as error:
+        if is_gpu_in_use(site.state_folder):
+            # CUDA cannot start on a full GPU. A trial waits for its turn, and then checks the device itself.
+            return note("device", "not checked, because other work of this site is using the GPU")
         return failed("device", str(error.for_operator()))
 
 

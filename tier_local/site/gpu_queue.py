@@ -64,3 +64,11 @@ class GpuLease:
         if self._held is not None:
             self._held.close()
             self._held = None
+
+
+def is_gpu_in_use(state_folder: Path) -> bool:
+    """Return whether a `GpuLease` of the site is held."""
+    if not (state_folder / _GPU_LOCK).exists():
+        return False
+    with open_lock(state_folder / _GPU_LOCK) as lock:
+        return not try_lock(lock)

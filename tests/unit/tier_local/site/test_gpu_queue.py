@@ -5,9 +5,12 @@ import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from tier_local.errors import InnerRoundError
+from tier_local.site import doctor
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.idle import IdleTimer
 from tier_local.site.policy.schema import ResourceLimits
@@ -63,3 +66,15 @@ def test_a_killed_holder_releases_the_gpu(tmp_path: Path) -> None:
             acquire(tmp_path)
         holder.kill()
     acquire(tmp_path).close()
+
+
+def test_the_doctor_does_not_fail_a_gpu_that_other_work_has_filled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(doctor, "read_policy", Mock())
+    monkeypatch.setattr(doctor, "select_permitted_device", Mock(side_effect=InnerRoundError("out of memory")))
+    site = Mock(state_folder=tmp_path, worker_plan=None)
+    lease = acquire(tmp_path)
+    assert doctor._check_device(site).state == "note"
+    lease.close()
+    assert doctor._check_device(site).state == "failed"
