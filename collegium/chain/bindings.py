@@ -1,4 +1,4 @@
-"""Typed access to the contracts through web3's contract objects: views, calldata and events.
+"""Typed access to the contracts through web3: views, calldata and events.
 
 Hub and nodes use this module. The verifier has an independent reader that does not need web3.
 """
@@ -12,12 +12,12 @@ from eth_utils.address import to_checksum_address
 
 from collegium.chain.client import Rpc
 from collegium.chain.logs import Log, parse_log
-from collegium.chain.safe_web3 import BadFunctionCallOutput, Contract, Web3Exception, open_web3
+from collegium.chain.safe_web3 import Contract, Web3Exception, open_web3
 from contracts.protocol import abi
 from contracts.protocol.abi import ContractName
 from contracts.protocol.codec import DECODING_ERRORS, from_abi_value, to_abi_value
 from contracts.protocol.events import EVENTS, Event, InvalidLogError
-from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView
+from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView, calldata, load_function
 from contracts.sanitize import sanitize_excerpt
 
 _T = TypeVar("_T")
@@ -40,9 +40,8 @@ class ContractReader:
         self, rpc: Rpc, addresses: Mapping[ContractName, str], block: Literal["latest", "pending"] = "latest"
     ) -> None:
         self._web3 = open_web3(rpc)
-        self._addresses = addresses
+        self._addresses = {name: to_checksum_address(each) for name, each in addresses.items()}
         self._block = block
-        self._contracts: dict[tuple[ContractName, str], Contract] = {}
 
     def task(self, task: int) -> TaskView:
         """Return a task. The call reverts with ``TaskUnknown`` if it does not exist."""
@@ -69,28 +68,19 @@ class ContractReader:
             InvalidViewError: The deployment lacks the contract, or the result cannot be decoded.
             ChainError: The endpoint failed, or the call reverted (``ContractRevertError``).
         """
+        if contract not in self._addresses:
+            raise InvalidViewError(f"this deployment has no {contract}")
+        # Not through a contract object, which resolves the ABI anew in every call and so triples its cost.
+        call: Any = {"to": self._addresses[contract], "data": calldata(contract, function, *arguments)}
+        data, (_, _, outputs) = self._web3.eth.call(call, self._block), load_function(contract, function)
         try:
-            call = self._bind(contract, function).functions[function](*to_abi_value(arguments))
-            values = call.call(block_identifier=self._block)
-            result: _T = from_abi_value(kind, _to_tuples(values))
-        except InvalidViewError:
-            raise
-        except (BadFunctionCallOutput, *DECODING_ERRORS) as error:
-            reason = sanitize_excerpt(str(error.__cause__ or error))
+            values = self._web3.codec.decode(outputs, data)
+            result: _T = from_abi_value(kind, values[0] if len(outputs) == 1 else values)
+        except DECODING_ERRORS as error:
             raise InvalidViewError(
-                f"the result of {contract}.{function} cannot be decoded: {reason}"
+                f"the result of {contract}.{function} cannot be decoded: {sanitize_excerpt(str(error))}"
             ) from error
         return result
-
-    def _bind(self, name: ContractName, function: str) -> Contract:
-        """Return a contract object with only this function, because web3 is slow to build each one."""
-        if (name, function) not in self._contracts:
-            if name not in self._addresses:
-                raise InvalidViewError(f"this deployment has no {name}")
-            address = to_checksum_address(self._addresses[name])
-            entries = [abi.load(name).entries("function")[function]]
-            self._contracts[name, function] = self._web3.eth.contract(address, abi=entries)
-        return self._contracts[name, function]
 
 
 class LogDecoder:

@@ -22,7 +22,7 @@ from eth_typing import HexAddress, HexStr
 from hexbytes import HexBytes
 from web3 import Web3
 from web3.contract import Contract
-from web3.exceptions import BadFunctionCallOutput, Web3Exception
+from web3.exceptions import Web3Exception
 from web3.providers import BaseProvider
 from web3.types import Nonce, RPCEndpoint, RPCResponse
 from web3.utils import get_create_address
@@ -33,7 +33,6 @@ from contracts.protocol.views import MAX_VIEW_RESULT_BYTES, InvalidViewError
 
 __all__ = [
     "Account",
-    "BadFunctionCallOutput",
     "Contract",
     "Web3",
     "Web3Exception",

@@ -92,6 +92,8 @@ def open_sandboxed(
     def serve() -> None:
         die_with_parent(reporter, signal.SIGKILL)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
+        # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
+        gc.freeze()
         for line in theirs.makefile():
             send_result(theirs, partial(run, *json.loads(line)), result_type)
 
@@ -120,9 +122,6 @@ def open_sandboxed(
 def _call_in_sandbox(
     config: NodeConfig, call: Callable[[], _T], result_type: TypeAdapter[_T], timeout_s: float
 ) -> _T:
-    if not gc.get_freeze_count():
-        # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
-        gc.freeze()
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
 

@@ -17,7 +17,7 @@ from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.consortium.layout import RunLayout
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
-POLL_INTERVAL_S = 1.0
+POLL_INTERVAL_S = 2.0
 _PLAIN_LINE_EVERY = 0.5
 """Without a terminal, print a line each time a job completes another such fraction of its work."""
 _OPEN_PHASES = Phase.FINAL - Phase.REQUESTED
