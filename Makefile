@@ -59,6 +59,10 @@ $(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
 
 %/node_modules/.ready: %/package.json %/package-lock.json
 	cd $* && npm ci --no-audit --no-fund --loglevel=error
+	touch $(@D)/.demo $@
+
+%/node_modules/.demo: %/package.json %/package-lock.json
+	cd $* && npm ci --omit=dev --no-audit --no-fund --loglevel=error
 	touch $@
 
 # Install the Debian packages $(1) if any is missing.
@@ -72,7 +76,7 @@ ifdef SYSTEM
 endif
 
 .PHONY: demo
-demo: $(VENV)/.demo $(addsuffix /node_modules/.ready,$(EVM) $(DASHBOARD)) ## run a whole consortium on this machine; DATA=file, ONE_ROW_PER_PERSON=1, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
+demo: $(VENV)/.demo $(addsuffix /node_modules/.demo,$(EVM) $(DASHBOARD)) ## run a whole consortium on this machine; DATA=file, ONE_ROW_PER_PERSON=1, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/collegium demo --out $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
 	  $(if $(ONE_ROW_PER_PERSON),--one-row-per-person) $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
@@ -114,9 +118,10 @@ format: setup ## format Python and Solidity, and apply ruff's automatic fixes
 bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,demo,rivals,training,kinds,skew,attacks,privacy,clinical,gpu; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
+# Not with --quiet, which hides the warnings from --strict.
 .PHONY: docs
 docs: setup ## build the documentation site into var/site; broken links are errors
-	$(BIN)/mkdocs build --strict --quiet
+	$(BIN)/mkdocs build --strict
 
 .PHONY: generate
 generate: setup ## rewrite the committed files that derive from the code: contract artifacts, OpenAPI schema, reference pages

@@ -57,7 +57,7 @@ install_from_bundle() {
     model=$(echo models/*)
     rm -rf "${prefix:?}/$model"
     cp -r --parents --no-preserve=mode "$model" "$prefix"
-    echo "To use the bundle's base model: collegium hospital init --model $prefix/$model"
+    echo "To use the bundle's base model: collegium hospital init --invite FILE --model $prefix/$model"
   fi
 }
 
@@ -66,7 +66,7 @@ install_anvil() {
   local work
   work=$(mktemp -d)
   cp "$here"/../contracts/evm/package{,-lock}.json "$work"
-  npm ci --prefix "$work" --ignore-scripts --no-audit --no-fund
+  npm ci --prefix "$work" --omit=dev --ignore-scripts --no-audit --no-fund
   install -m 755 "$work"/node_modules/@foundry-rs/anvil-*/bin/anvil "$prefix/bin/anvil"
   rm -rf "$work"
 }
