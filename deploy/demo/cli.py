@@ -145,7 +145,7 @@ def demo(
     from deploy.demo.run import DemoOptions
 
     chosen = PROFILES[profile].with_privacy() if private else PROFILES[profile]
-    _require_memory(chosen)
+    chosen.require_memory()
     inner_backends: dict[str, str] = {}
     if malicious:
         inner_backends[chosen.networks[-1]] = POISONING_BACKEND
@@ -189,17 +189,6 @@ def new_run_folder(folder: Path) -> Iterator[RunLayout]:
         layout.make()
         layout.marker.write_text("Created by `collegium demo`. The next run deletes this folder.\n")
         yield layout
-
-
-def _require_memory(profile: Profile) -> None:
-    from tier_local.site.policy.resources import measure_free_bytes
-
-    if (free_gb := measure_free_bytes() / 1e9) < profile.memory_gb:
-        raise CommandError(
-            f"this run needs {profile.memory_gb:g} GB of memory, but only {free_gb:.1f} GB is free: close "
-            "other programs or add swap, or try a task with `collegium simulate`, which runs in one process",
-            code="not_enough_memory",
-        )
 
 
 def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) -> "RunReport":

@@ -12,7 +12,7 @@ import numpy as np
 
 from collegium.system.files import atomic_write
 from deploy.consortium.partition import Partitioner, write_partition
-from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
+from deploy.demo.profile import DEMO_PARAMETERS, HOSPITALS_PER_NETWORK, NETWORK_NAMES
 from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.records import TRAINING_FILE, count_lines
@@ -35,8 +35,7 @@ _MIN_BLOCKS = 8
 _SKEW = 0.7
 _MIN_RECORDS = 100
 
-# Token budgets with which a model of this size takes about as long as the default demo.
-_PARAMETERS = 135e6
+# Token budgets with which a model of the demo's size takes about as long as the default demo.
 _TRAINING_TOKENS = 8_000
 """Per hospital and round."""
 _HELDOUT_TOKENS = 3_000
@@ -67,7 +66,7 @@ class Workload:
             record_tokens: The mean length of a record, in tokens.
             passes_per_record: The forward passes needed to evaluate one record.
         """
-        records_per_token = min(1.0, _PARAMETERS / parameters) / record_tokens
+        records_per_token = min(1.0, DEMO_PARAMETERS / parameters) / record_tokens
         trained_records = max(1, int(_TRAINING_TOKENS * records_per_token))
         steps = min(_MAX_STEPS, trained_records)
         heldout, test = (

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, Self
 
+from collegium.cli.output import CommandError
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.layout import MIN_PHASE_S
 
@@ -12,6 +13,8 @@ ProfileName = Literal["demo", "tiny"]
 NETWORK_NAMES = ("oncology", "internal", "senses", "perinatal")
 """The hospital networks, in the order of ``icd10.SPECIALTIES``."""
 HOSPITALS_PER_NETWORK = 2
+DEMO_PARAMETERS = 135_000_000
+"""The size of SmolLM2-135M, for which the memory and the workload were measured."""
 
 _HERE = Path(__file__).parent
 _SHARED_MEMORY_GB, _HOSPITAL_MEMORY_GB = 4.0, 0.375
@@ -34,10 +37,19 @@ class Profile:
         """The hospitals' names, which are the same in every network."""
         return tuple(f"hospital-{number}" for number in range(1, self.hospitals_per_network + 1))
 
-    @property
-    def memory_gb(self) -> float:
-        """The memory that a run needs on a CPU, with a model no larger than SmolLM2-135M."""
-        return _SHARED_MEMORY_GB + _HOSPITAL_MEMORY_GB * len(self.networks) * self.hospitals_per_network
+    def require_memory(self, parameters: int = DEMO_PARAMETERS) -> None:
+        """Raise `CommandError` unless a run on a CPU, with a base model of this size, fits into memory."""
+        from tier_local.site.policy.resources import measure_free_bytes
+
+        needed_gb = _SHARED_MEMORY_GB + _HOSPITAL_MEMORY_GB * len(self.networks) * self.hospitals_per_network
+        # All hospitals share one copy of the weights, in float32.
+        needed_gb += 4 * max(0, parameters - DEMO_PARAMETERS) / 1e9
+        if (free_gb := measure_free_bytes() / 1e9) < needed_gb:
+            raise CommandError(
+                f"this run needs {needed_gb:.1f} GB of memory, but only {free_gb:.1f} GB is free: close "
+                "other programs or add swap, or try a task in one process with `collegium simulate`",
+                code="not_enough_memory",
+            )
 
     def with_privacy(self) -> Self:
         """Return the variant of this profile with differential privacy and secure aggregation."""

@@ -28,7 +28,7 @@ from deploy.consortium.simulation import add_baselines, save_round
 from deploy.demo import custom_data, icd10, random_llama, toy_data
 from deploy.demo.custom_data import CustomData
 from deploy.demo.evaluation import BackgroundEvaluator
-from deploy.demo.profile import Profile
+from deploy.demo.profile import DEMO_PARAMETERS, Profile
 from deploy.demo.report import AuditReport, RunReport, build_round_report, plot_learning_curve
 from deploy.hub.proxy import find_nginx
 from tier_local.data.records import HELDOUT_FILE, TEST_FILE, count_lines
@@ -38,6 +38,7 @@ from tier_local.hospital.operations import Hospital
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
 from tier_local.models.float32_copy import write_float32_copy
+from tier_local.models.model_size import count_parameters
 from tier_local.run import Run
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.resources import within_free_memory
@@ -205,6 +206,10 @@ class DemoRun:
         if self.options.custom_data is not None:
             task, summary = custom_data.prepare(self.options.custom_data, cache, seed, folder)
             self.console.print(summary, markup=False, soft_wrap=True)
+            if (model := task.load_kind().model_folder) and (
+                size := count_parameters(model)
+            ) > DEMO_PARAMETERS:
+                profile.require_memory(size)
             return task
         task = Task.load(profile.draft, cache)
         if profile.name == "tiny":

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
+from collegium.cli.output import CommandError
 from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.demo.cli import new_run_folder
 from deploy.demo.profile import TINY
@@ -28,3 +29,11 @@ def test_memory_is_limited_only_during_the_build(tmp_path: Path, monkeypatch: py
         DemoRun(TINY, layout, DemoOptions(1, False, tmp_path), Console(quiet=True)).start()
     assert raised.value.args[0] != before
     assert resource.getrlimit(resource.RLIMIT_DATA) == before
+
+
+def test_a_larger_model_needs_more_free_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tier_local.site.policy.resources.measure_free_bytes", lambda: 8e9)
+    TINY.require_memory()
+    with pytest.raises(CommandError) as raised:
+        TINY.require_memory(1_000_000_000)
+    assert raised.value.code == "not_enough_memory"
