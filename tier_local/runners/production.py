@@ -11,7 +11,6 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -59,15 +58,12 @@ def run_deployed(
         JobFailedError: The server is unreachable, rejects the job, or cannot start it.
     """
     idle_timeout_s = network.standing_job_timeout_seconds
-
-    # Once, because a retry must find the job that it has submitted.
-    @cache
-    def choose_roster() -> Roster:
-        return _select_sites(network, job).build_roster(job.deadline_unix_s)
+    # Not from the hospitals that are ready now, because a restarted node must find the job that it submitted.
+    key = _derive_key(job, network.build_roster(job.deadline_unix_s))
 
     def run() -> tuple[Outcome, memoryview | None]:
         with connect(network, job.deadline_unix_s) as (session, dispatcher):
-            key = _derive_key(job, roster := choose_roster())
+            roster = _select_sites(network, job).build_roster(job.deadline_unix_s)
             return _RemoteJob(job, roster, inputs, out, idle_timeout_s, key, session, dispatcher).run()
 
     return call_with_retry(run, ServerUnavailableError, job.deadline_unix_s - time.time())
