@@ -33,10 +33,12 @@ class TaskTemplateResponse(ResponseModel):
 
     `task_template` is the digest of the template's spec, and `template` the kind of chat template.
     `max_tokens` and the fields after it are the defaults for drafts. `template` and `max_tokens` are null
-    unless the model is a causal language model.
+    unless the model is a causal language model. `asks_for_counts` is false if the hub made the template of a
+    submitted task; nodes offer their hospitals only the others.
     """
 
     task_template: Digest
+    asks_for_counts: bool = True
     name: str
     kind: Annotated[str, Field(examples=["chat"])]
     base_model: str

@@ -113,7 +113,7 @@ class NetworkPartResponse(ResponseModel):
 
 
 class LifecycleResponse(ResponseModel):
-    """Where a task stands. `round` is its latest round, and null before the first.
+    """A task's state. `round` is its latest round, and null before the first.
 
     `waits` says for which network, or whether for the hub, the chain or the council, the task waits. It names
     no hospital, and is empty only if the task is over.

@@ -81,7 +81,8 @@ class TaskTracker:
         self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
         self._templates_due_s = -math.inf
         self._hub_waits: dict[int, Sequence[Wait]] = {}
-        self._outages: list[Wait] = []
+        self._outages: list[tuple[str | None, Wait]] = []
+        """Each with the digest of the only file that it concerns, if any."""
         self._logged: dict[str, str] = {}
 
     def find_spec(self, digest: str) -> TaskSpec | None:
@@ -118,12 +119,14 @@ class TaskTracker:
         return int(self._clock.now_unix_s())
 
     @contextmanager
-    def _reaching(self, party: Party, what: str, cause: WaitCause = "not_connected") -> Iterator[None]:
+    def _reaching(
+        self, party: Party, what: str, cause: WaitCause = "not_connected", file: str | None = None
+    ) -> Iterator[None]:
         try:
             yield
             self._logged.pop(what, None)
         except EXPECTED_ERRORS as error:
-            self._outages.append(self._build_wait(party, cause))
+            self._outages.append((file, self._build_wait(party, cause)))
             self._login.handle_error(error)
             if self._logged.get(what) != (reason := describe_error(error)):
                 log.warning("could not %s: %s", what, reason)
@@ -157,22 +160,35 @@ class TaskTracker:
             for number, view in self._select_views():
                 if not view.is_over:
                     self._load_spec(view.terms.spec_digest, partial(self._download, max_bytes=MAX_SPEC_BYTES))
-                    self._hub_waits[number] = self._read_waits(number)
+                    self._read_lifecycle(number, view)
             if self._clock.monotonic_s() >= self._templates_due_s:
                 self._templates_due_s = self._clock.monotonic_s() + _TEMPLATES_INTERVAL_S
                 self._read_templates()
 
-    def _read_waits(self, task: int) -> Sequence[Wait]:
+    def _read_lifecycle(self, task: int, view: TaskView) -> None:
+        """Note the hub's waits, and take over a refusal that the operator has entered in the dashboard."""
         try:
-            return self._login.connect().lifecycle(task).waits
+            found = self._login.connect().lifecycle(task)
         except HubError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
             # It has not read that block yet.
-            return [self._build_wait("hub", "working")]
+            self._hub_waits[task] = [self._build_wait("hub", "working")]
+            return
+        self._hub_waits[task], address = found.waits, self._config.address
+        own = next((each for each in found.networks if each.node == address), None)
+        # Only a refusal has a reason. One that is dated in the future would overrule later approvals.
+        if (
+            own
+            and own.reason
+            and address not in view.approved
+            and (at := own.since_unix_s or 0) <= self._now_unix_s
+        ):
+            self._decisions.adopt_refusal(task, at)
 
     def _read_templates(self) -> None:
-        listed = [each.task_template for each in islice(self._login.connect().task_templates(), 1000)]
+        found = islice(self._login.connect().task_templates(), 1000)
+        listed = [each.task_template for each in found if each.asks_for_counts]
         over = {each for each in listed if self._decisions.read(each) is not None}
         self._templates = sorted(listed, key=lambda each: each in over)[:_MAX_TEMPLATES]
         for digest in set(self._templates) - over:
@@ -181,7 +197,7 @@ class TaskTracker:
     def _load_spec(self, digest: str, fetch: Callable[[str], bytes]) -> None:
         if digest not in self._specs:
             # One broken task must not hide the others. Its hospitals never get it, and stay `offered`.
-            with self._reaching("hub", f"load the spec {digest}", "failed"):
+            with self._reaching("hub", f"load the spec {digest}", "failed", digest):
                 if (spec := TaskSpec.parse(fetch(digest))).digest != digest:
                     raise InvalidTaskSpecError(f"the hub sent the spec {spec.digest} instead")
                 self._specs[digest] = spec
@@ -216,19 +232,20 @@ class TaskTracker:
         return tasks
 
     def _describe_template(self, digest: str, earlier: TrackedTask | None) -> TrackedTask:
-        is_over = self._decisions.read(digest) is not None
+        said = self._decisions.read(digest)
         return TrackedTask(
-            offer=Offer(spec_digest=digest, task=None, is_over=is_over),
-            decision="ready" if is_over else "approved",
+            offer=Offer(spec_digest=digest, task=None, is_over=said is not None),
+            decision="approved" if said is None else "refused" if said.status == "refused" else "ready",
             since_unix_s=earlier.since_unix_s if earlier else self._now_unix_s,
         )
 
     def _has_become_task(self, template: TaskSpec, since_unix_s: int) -> bool:
         """Return whether the council has created a task from a template, which ends the need for counts."""
         return any(
-            view.terms.initial_adapter_digest == template.initial_adapter_digest
+            spec.initial_adapter_digest == template.initial_adapter_digest
+            and (spec.data.kind, spec.data.columns) == (template.data.kind, template.data.columns)
             for view in self._views.values()
-            if view.created_unix_s >= since_unix_s
+            if view.created_unix_s >= since_unix_s and (spec := self._specs.get(view.terms.spec_digest))
         )
 
     def _exchange(self, tasks: list[TrackedTask]) -> None:
@@ -249,7 +266,7 @@ class TaskTracker:
         if digest in self._specs:
             return self._specs[digest].canonical_bytes()
         if digest in (spec.plugin for spec in self._specs.values()):
-            with self._reaching("hub", f"load the plugin {digest}", "failed"):
+            with self._reaching("hub", f"load the plugin {digest}", "failed", digest):
                 return self._download(digest, MAX_PLUGIN_BYTES)
         return None
 
@@ -269,7 +286,7 @@ class TaskTracker:
         if task.offer.is_over:
             return task
         earlier = next((each for each in self.tasks if each.key == task.key), None)
-        own = [*task.own_waits, *self._outages]
+        own = [*task.own_waits, *(wait for file, wait in self._outages if file in (None, *task.offer.files))]
         if task.is_due or self.must_revoke(task):
             own.append(self._build_wait("network", "failed" if task.key in self.failed else "working"))
         own_waits = merge_waits(own, earlier.own_waits if earlier else ())

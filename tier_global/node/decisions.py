@@ -5,6 +5,8 @@ They are next to the node's settings, where no process that handles the hub's me
 
 import logging
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal
 
@@ -50,9 +52,17 @@ class Decisions:
 
     def write(self, key: int | str, status: Status, terms_digest: str | None = None) -> None:
         """Store a decision in place of any earlier one."""
-        self._folder.mkdir(mode=0o700, exist_ok=True)
-        decision = OperatorDecision(status=status, terms_digest=terms_digest, since_unix_s=int(time.time()))
-        atomic_write(self._get_file(key), decision.model_dump_json().encode(), is_private=True)
+        now_unix_s = int(time.time())
+        self._store(key, OperatorDecision(status=status, terms_digest=terms_digest, since_unix_s=now_unix_s))
+
+    def adopt_refusal(self, task: int, refused_unix_s: int) -> None:
+        """Store a refusal that was entered elsewhere, once, unless the operator has decided here since."""
+        found, adopted = self.read(task), self.read(key := f"{task}-adopted")
+        if not any(each and each.since_unix_s >= refused_unix_s for each in (found, adopted)):
+            if found is None or found.status == "approved":
+                # This shows as refused too, but a hub that lies cannot make the node revoke an approval.
+                self.write(task, "done")
+            self.write(key, "done")
 
     def is_refused(self, task: int) -> bool:
         """Return whether the operator's latest decision about a task is a refusal."""
@@ -76,9 +86,25 @@ class Decisions:
         """Forget the decision about a task, if there is one."""
         self._get_file(task).unlink(missing_ok=True)
 
+    @contextmanager
+    def suspend(self, task: int) -> Iterator[None]:
+        """Forget the decision about a task that the block signs, and restore it if the block fails."""
+        earlier = self.read(task)
+        self.delete(task)
+        try:
+            yield
+        except BaseException:
+            if earlier is not None and self.read(task) is None:
+                self._store(task, earlier)
+            raise
+
     def read_version(self) -> int:
         """Return a number that changes with every decision."""
         return self._folder.stat().st_mtime_ns if self._folder.exists() else 0
+
+    def _store(self, key: int | str, decision: OperatorDecision) -> None:
+        self._folder.mkdir(mode=0o700, exist_ok=True)
+        atomic_write(self._get_file(key), decision.model_dump_json().encode(), is_private=True)
 
     def _get_file(self, key: int | str) -> Path:
         return self._folder / f"{key}.json"

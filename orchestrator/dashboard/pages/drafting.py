@@ -79,7 +79,8 @@ def draft_task(
         templates = unit[SpecRepository].task_templates()
         chosen = next((each for each in templates if each.task_template == values.get("task_template")), None)
         statistics = unit[SpecRepository].list_statistics(chosen.task_template) if chosen else []
-        parts = load_template_parts(unit, chosen.task_template) if chosen else []
+        is_counted = chosen and (chosen.asks_for_counts or statistics)
+        parts = load_template_parts(unit, chosen.task_template) if chosen and is_counted else []
     if chosen and not get_tags(chosen.kind).generates_text:
         values["kind"] = "template"
     draft, preview = _preview(drafts, values)

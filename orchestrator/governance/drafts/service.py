@@ -294,4 +294,5 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
             known = {(each.base_model_digest, each.initial_adapter_digest) for each in task_templates}
             is_trained = bool(unit[ProjectionRepository].find_final_rounds(spec.initial_adapter_digest))
             if (spec.base_model.digest, spec.initial_adapter_digest) not in known and not is_trained:
-                note.task_template = describe_template(spec).model_dump()
+                # Otherwise hospitals would be asked for counts while the task awaits the council.
+                note.task_template = describe_template(spec).model_dump() | {"asks_for_counts": False}

@@ -1,5 +1,6 @@
 """An operator's decision holds, whenever the node's signature reaches the chain."""
 
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -13,8 +14,9 @@ from contracts.digests import ZERO_DIGEST
 from contracts.protocol.views import TaskView
 from tests.support.node_settings import set_settings
 from tests.support.protocol_examples import TERMS
+from tests.support.task_specs import task_spec
 from tests.unit.tier_global.node.test_node_files import CONFIG
-from tier_global.cli import membership, task_starter
+from tier_global.cli import membership, task_starter, task_tracker
 from tier_global.cli.hub_link import HubLogin
 from tier_global.cli.task_tracker import TaskTracker
 from tier_global.errors import ChainUnavailableError, SetupError
@@ -95,3 +97,46 @@ def test_a_backups_decisions_cause_no_signature(node: Node) -> None:
     assert node.track(lambda _: VIEW) == "refused"
     node.track(lambda _: node.signed)
     assert not node.tracker.must_revoke(node.tracker.tasks[0])
+
+
+def connect_hub(node: Node, monkeypatch: pytest.MonkeyPatch, **own: object) -> Mock:
+    """Give the node a hub that shows this as its network's part in every task."""
+    part = Mock(node=node.config.address, **{"reason": None} | own)
+    hub = Mock(lifecycle=lambda _: Mock(waits=(), networks=[part]), task_templates=list)
+    monkeypatch.setattr(HubLogin, "connect", lambda _: hub)
+    monkeypatch.setattr(task_tracker, "download", Mock(side_effect=SetupError("no such file")))
+    return hub
+
+
+@pytest.mark.parametrize(("after_s", "decision"), [(-5, "approved"), (5, "refused")])
+def test_declining_in_the_dashboard_counts_unless_the_approval_is_newer(
+    node: Node, after_s: int, decision: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    approved_unix_s = node.decisions.read(1).since_unix_s
+    connect_hub(node, monkeypatch, reason="no", since_unix_s=approved_unix_s + after_s)
+    monkeypatch.setattr(time, "time", lambda: approved_unix_s + 10)
+    node.track(lambda _: VIEW)
+    assert node.track(lambda _: VIEW) == decision
+    if decision == "refused":
+        with node.decisions.suspend(1):
+            node.track(lambda _: VIEW)
+        assert node.decisions.read(1) is None, "the operator is signing after all"
+        assert node.track(lambda _: node.signed) == "ready"
+        assert not node.tracker.must_revoke(node.tracker.tasks[0])
+
+
+def test_a_broken_spec_shows_only_on_its_own_task(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    hub, spec = connect_hub(node, monkeypatch), task_spec()
+    hub.task_templates = lambda: [Mock(task_template=spec.digest), Mock(asks_for_counts=False)]
+    hub.template_spec = lambda _: spec.canonical_bytes()
+    node.track(lambda _: VIEW)
+    assert ["hub" in {wait.party for wait in each.own_waits} for each in node.tracker.tasks] == [True, False]
+    node.decisions.write(spec.digest, "refused")
+    node.track(lambda _: VIEW)
+    assert (node.tracker.tasks[1].decision, node.tracker.tasks[1].offer.is_over) == ("refused", True)
+
+
+def test_a_failed_signature_keeps_the_stored_approval(node: Node) -> None:
+    with pytest.raises(SetupError), node.decisions.suspend(1):
+        raise SetupError("no hub")
+    assert node.decisions.is_approved(1, TERMS.digest)
