@@ -64,6 +64,7 @@ ModelFile = Literal[
     "adapter.safetensors", "task.json", "validation.json", "adapter_config.json", "adapter_model.safetensors"
 ]
 TaskQuery = Annotated[int | None, Query(ge=1, le=MAX_SAFE_INTEGER)]
+RoundQuery = Annotated[int | None, Query(alias="round", ge=1, le=MAX_SAFE_INTEGER)]
 NamePath = Annotated[SiteName, fastapi.Path(examples=["hospital-1"])]
 
 
@@ -237,6 +238,12 @@ def list_templates(node: NodeDep, paging: PagingDep) -> ListPage[TaskProgress]:
     return paging.by_position([each for each in node.list_tasks() if each.task is None])
 
 
+@operate.put("/v1/task-templates/{digest}/refusal", status_code=HTTPStatus.NO_CONTENT)
+def refuse_template(digest: Digest, node: NodeDep) -> None:
+    """Keep the node from counting for a template by itself. Its hospitals and the hub learn that."""
+    node.refuse_task(digest)
+
+
 @policy.post("/v1/task-templates/{digest}/statistics", status_code=HTTPStatus.ACCEPTED)
 def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share: bool = True) -> Job:
     """Count the hospitals' records for a task template, and with `share` send the totals to the hub.
@@ -247,12 +254,15 @@ def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share:
 
 
 @policy.post("/v1/tasks/{task}/validation", status_code=HTTPStatus.ACCEPTED)
-def validate(task: Id, node: NodeDep, context: ContextDep, repeat: bool = False) -> Job:
-    """Validate a task's latest model on the hospitals' test patients, and send the sums to the hub.
+def validate(
+    task: Id, node: NodeDep, context: ContextDep, repeat: bool = False, round_number: RoundQuery = None
+) -> Job:
+    """Validate a task's model on the hospitals' test patients, and send the sums to the hub.
 
-    Without `repeat`, an existing report about that model is sent again, and no hospital is asked.
+    The model is the latest, or that of `round`. Without `repeat`, an existing report about it is sent again,
+    and no hospital is asked.
     """
-    return context.start_job(partial(node.validate, task, repeat=repeat))
+    return context.start_job(partial(node.validate, task, repeat=repeat, round_number=round_number))
 
 
 @operate.post("/v1/withdrawals")

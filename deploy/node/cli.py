@@ -266,18 +266,21 @@ def validate(
         bool,
         typer.Option("--repeat", help="Ask the hospitals again, even if they have validated this model."),
     ] = False,
+    round_number: Annotated[
+        int | None, typer.Option("--round", min=1, help="Validate this round's model instead of the latest.")
+    ] = None,
     config: ConfigOption = None,
 ) -> CommandResult:
-    """Validate a task's latest model on the hospitals' test patients, and send the sums to the hub.
+    """Validate a task's model on the hospitals' test patients, and send the sums to the hub.
 
     A running node does this by itself when a task that it has approved ends.
     """
     node = _open_node(config)
-    validation = node.validate(task, print_status, repeat=repeat)
+    validation = node.validate(task, print_status, repeat=repeat, round_number=round_number)
     audit_command(node.config.file, f"validate task {task}")
     lines = [str(validation)]
     if validation.absent_sites:
-        lines.append(f"once the absent hospitals can take part, run: collegium node validate {task} --repeat")
+        lines.append("once the absent hospitals can take part, run this command again with --repeat")
     return CommandResult(validation.model_dump(mode="json"), "\n".join(lines))
 
 
@@ -300,12 +303,14 @@ def tasks(config: ConfigOption = None) -> CommandResult:
 
 @app.result_command("refuse")
 def refuse(
-    task: Annotated[int, typer.Option(min=1, help="The on-chain task ID.")], config: ConfigOption = None
+    task: Annotated[str, typer.Option(help="The on-chain task ID, or a template's digest.")],
+    config: ConfigOption = None,
 ) -> CommandResult:
-    """Refuse a task that the node has not signed. Its hospitals and the hub learn that."""
-    (node := _open_node(config)).refuse_task(task)
-    audit_command(node.config.file, f"refuse task {task}")
-    return CommandResult({"task": task}, f"task {task} is refused; you can still approve it later")
+    """Refuse a task that the node has not signed, or a template. Its hospitals and the hub learn that."""
+    key = int(task) if task.isdecimal() else task
+    (node := _open_node(config)).refuse_task(key)
+    audit_command(node.config.file, f"refuse task {key}")
+    return CommandResult({"task": key}, f"task {key} is refused; you can still take part later")
 
 
 @hospital_app.result_command("list")

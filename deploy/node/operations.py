@@ -356,17 +356,22 @@ class Node:
             failures = format_checks(check for check in checks if check.state == "failed")
             raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
         policy = build_inner_process(self.config).network_policy()
-        decisions.delete(task)
-        return member.approve(review, policy)
+        with decisions.suspend(task):
+            return member.approve(review, policy)
 
     def revoke_task(self, task: int, progress: Callable[[str], None]) -> Revocation:
         """Revoke the node's approval of a task, and wait until that is on chain."""
         progress("waiting for the revocation to appear on chain")
         return self._open_member().revoke(task)
 
-    def refuse_task(self, task: int) -> None:
-        """Refuse a task that the node has not signed. Its hospitals and the hub learn that."""
-        if self.config.address in connect_chain(self.config).task(task).approved:
+    def refuse_task(self, task: int | str) -> None:
+        """Refuse an unsigned task, or a template by its digest. The hospitals and the hub learn that."""
+        if isinstance(task, str):
+            if task not in (each.spec_digest for each in self.list_tasks() if each.task is None):
+                raise NotFoundError(f"no template has the digest {task}; see `collegium node tasks`")
+            if (said := Decisions(self.config.file).read(task)) is not None and said.status == "done":
+                raise ConflictError("the node has already sent its counts, or no longer needs to", "done")
+        elif self.config.address in connect_chain(self.config).task(task).approved:
             raise ConflictError(f"the node has approved task {task}: revoke the approval first", "approved")
         Decisions(self.config.file).write(task, "refused")
 
@@ -404,14 +409,23 @@ class Node:
             Decisions(self.config.file).write(template, "done")
         return statistics
 
-    def validate(self, task: int, progress: Callable[[str], None], *, repeat: bool = False) -> Validation:
-        """Validate a task's latest model and report to the hub; return the results of this network alone."""
+    def validate(
+        self,
+        task: int,
+        progress: Callable[[str], None],
+        *,
+        repeat: bool = False,
+        round_number: int | None = None,
+    ) -> Validation:
+        """Call `report_validation`, and return the results of this network alone."""
         if not self.read_task(task).has_model:
             raise ConflictError(f"no round of task {task} has produced a model yet", "no_model")
         progress(f"validating the model of task {task} at the hospitals")
         backend, sign_in = load_inner_backend(self.config), partial(request_token, self.config)
         try:
-            report = report_validation(self.config, backend, task, sign_in, repeat=repeat)
+            report = report_validation(
+                self.config, backend, task, sign_in, repeat=repeat, round_number=round_number
+            )
         except InnerJobError as error:
             raise ConflictError(error.detail, "not_validated") from error
         return Validation.combine({Network.read(self.config.file).name: report})

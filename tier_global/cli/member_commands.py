@@ -139,8 +139,8 @@ def approve(
             f"task {task} ({review.name}) is approved; the running node signs when its hospitals are ready, "
             "and `collegium node tasks` shows for whom it waits",
         )
-    decisions.delete(task)
-    approval = member.approve(review, policy)
+    with decisions.suspend(task):
+        approval = member.approve(review, policy)
     return CommandResult(
         {
             **described,

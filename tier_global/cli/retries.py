@@ -1,4 +1,4 @@
-"""Retries of a node's background work, on which no round depends."""
+"""Retries of a node's background work."""
 
 import logging
 from collections import Counter

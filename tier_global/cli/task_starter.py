@@ -110,6 +110,9 @@ class TaskStarter:
         if digest not in self._counts:
             result = self._run_step("count", spec.canonical_bytes().decode(), 1)
             self._counts[digest] = require_type(result, DatasetStatistics)
+        # The operator may have refused during the count.
+        if decisions.read(digest) is not None:
+            return
         with open_operator_client(config) as hub:
             hub.report_statistics(config.address, digest, self._counts[digest])
         decisions.write(digest, "done")

@@ -5,16 +5,19 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import partial
+from dataclasses import replace
+from functools import cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from pydantic import TypeAdapter
 
 from collegium.client.api import Client
+from collegium.machine.errors import ConflictError
 from collegium.system.clock import Clock
 from collegium.system.files import atomic_write, locked_folder
 from contracts.job import Job
+from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S
 from contracts.protocol.views import TaskView
 from contracts.sanitize import sanitize_excerpt
@@ -41,9 +44,15 @@ log = logging.getLogger("collegium.node")
 
 
 def report_validation(
-    config: NodeConfig, backend: InnerBackend, task: int, sign_in: Callable[[], str], *, repeat: bool = False
+    config: NodeConfig,
+    backend: InnerBackend,
+    task: int,
+    sign_in: Callable[[], str],
+    *,
+    repeat: bool = False,
+    round_number: int | None = None,
 ) -> NetworkValidation:
-    """Validate a task's latest model, send the hub the network's report, and return it.
+    """Validate one of a task's models, send the hub the network's report, and return it.
 
     The report is stored before it is sent, because a private task's budget pays for only a few.
 
@@ -53,13 +62,17 @@ def report_validation(
         task: The task's number.
         sign_in: Returns an operator token.
         repeat: Ask the hospitals even if there is a report about this model.
+        round_number: The round that produced the model. Default: the task's latest model.
 
     Raises:
+        ConflictError: That round produced no model.
         InnerJobError: No hospital validated the model, or too few to replace the earlier report.
         TierGlobalError: The chain cannot be read, or the model does not descend from true aggregates.
         HubError: The hub is unreachable or rejects a request.
     """
-    state = connect_chain(config).task(task)
+    state = (chain := connect_chain(config)).task(task)
+    if round_number is not None:
+        state = _rewind(chain, task, state, round_number)
     with locked_folder(folder := _make_folder(config, task)):
         file = folder / f"{state.parent_digest}.json"
         report = earlier = NetworkValidation.model_validate_json(file.read_bytes()) if file.exists() else None
@@ -85,6 +98,14 @@ def deliver_model(config: NodeConfig, backend: InnerBackend, task: int, token: s
     state = connect_chain(config).task(task)
     with locked_folder(folder := _make_folder(config, task)):
         _deliver(backend, state, folder, _download_model(config, task, state, token))
+
+
+def _rewind(chain: JsonRpcChainView, task: int, state: TaskView, round_number: int) -> TaskView:
+    """Return a task with the model of an earlier round. It is not over, so no hospital gets it as final."""
+    view = chain.round(task, round_number) if round_number <= state.rounds_closed else None
+    if view is None or view.phase is not Phase.FINAL or view.is_voided:
+        raise ConflictError(f"round {round_number} of task {task} has produced no model", "no_model")
+    return replace(state, parent_digest=view.aggregate_digest, rounds_closed=round_number, ended_unix_s=0)
 
 
 def _deliver(
@@ -203,13 +224,16 @@ class TaskEndScheduler:
         self._retries.attempt("list the finished tasks", self._check_tasks)
 
     def _check_tasks(self) -> None:
+        read_task = cache(self._connect().task)
         for task in range(1, self._connect().read(int, "Tasks", "taskCount") + 1):
             for step in self._steps:
                 if (step, task) not in self._finished:
-                    self._retries.attempt(f"{step} task {task}", partial(self._check_task, step, task))
+                    self._retries.attempt(
+                        f"{step} task {task}", partial(self._check_task, step, task, read_task)
+                    )
 
-    def _check_task(self, step: str, task: int) -> None:
-        if not (state := self._connect().task(task)).is_over:
+    def _check_task(self, step: str, task: int, read_task: Callable[[int], TaskView]) -> None:
+        if not (state := read_task(task)).is_over:
             return
         is_recent = self._clock.now_unix_s() < state.ended_unix_s + RETRY_DAYS * DAY_S
         if is_recent and _has_final_model(state, self._node):

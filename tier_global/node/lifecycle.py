@@ -24,6 +24,8 @@ from contracts.api.lifecycle import (
 from contracts.protocol.views import TaskView
 from tier_global.node.decisions import OperatorDecision
 
+MAX_ABSENCE_S = 40
+"""How long a hospital that is off or paused delays the node's signature. A restart takes less."""
 _FILE = "tasks.json"
 
 
@@ -142,8 +144,8 @@ def assess_network(
     """Return a task with the waits within its network, and with `is_due`.
 
     The node waits for every hospital's decision, so that none misses the first rounds, but not beyond the
-    timeout. Once it has signed, the task waits for hospitals only while too few can work. A template is
-    counted only once, so it also waits for a ready hospital that is away.
+    timeout, and only briefly for one that is off or paused. Once it has signed, the task waits for hospitals
+    only while too few can work. A template is counted only once, so it does wait for one that is away.
 
     Args:
         task: The task, with its hospitals' reports.
@@ -163,8 +165,7 @@ def assess_network(
     ready = [own for own in hospitals.values() if own.decision == "ready"]
     has_quorum = sum(own.obstacle != "not_connected" for own in ready) >= min_sites
     is_blocked = sum(own.obstacle is None for own in ready) < min_sites
-    away = ("not_connected", "outside_hours") if task.offer.task is None else ()
-    pending = {site for site, own in hospitals.items() if own.decision != "ready" or own.obstacle in away}
+    pending = {site for site, own in hospitals.items() if _is_awaited(own, task.offer, now_unix_s)}
     has_waited = not pending or now_unix_s >= task.since_unix_s + timeout_s
 
     def iter_waits() -> Iterator[Wait]:
@@ -188,6 +189,13 @@ def assess_network(
 
     is_due = task.decision == "approved" and network.reports is not None and has_quorum and has_waited
     return task.model_copy(update={"own_waits": tuple(iter_waits()), "is_due": is_due})
+
+
+def _is_awaited(own: Participation, offer: Offer, now_unix_s: int) -> bool:
+    if offer.task is None:
+        return own.decision != "ready" or own.obstacle in ("not_connected", "outside_hours")
+    is_away = own.obstacle in ("not_connected", "paused") and now_unix_s >= own.since_unix_s + MAX_ABSENCE_S
+    return own.decision != "ready" and not is_away
 
 
 def merge_waits(waits: Iterable[Wait], earlier: Sequence[Wait] = ()) -> tuple[Wait, ...]:

@@ -420,7 +420,7 @@ class Hospital:
     def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> TaskReview:
         """Describe a task for the person who decides about it, with a planned grant or else its own."""
         policy = self.read_policy()
-        summary = self._read_task_view().summarize(spec.digest, spec)
+        summary = (view := self._read_task_view()).summarize(spec.digest, spec)
         description, warnings = describe_task(spec), find_risks(spec, policy)
         if summary.is_feasibility:
             description.insert(
@@ -428,6 +428,10 @@ class Hospital:
             )
         description += describe_parties(spec, self.settings.network)
         description += describe_weights(spec, grant := grant or summary.grant)
+        offer, planned_rounds = view.inbox.offers.get(spec.digest), approval.count_planned_rounds(spec)
+        if offer and offer.rounds > (grant.rounds if grant else planned_rounds):
+            message = f"The network announces {offer.rounds} rounds. To take part, approve that many."
+            warnings.append(Risk("more_rounds", message))
         if grant:
             description += describe_grant(spec, grant)
             if grant.outside_weights:
@@ -444,7 +448,7 @@ class Hospital:
                 warnings.append(Risk("waived_dataset", message))
         return TaskReview(
             **dict(summary),
-            planned_rounds=approval.count_planned_rounds(spec),
+            planned_rounds=planned_rounds,
             has_base_model=spec.base_model.source.kind != "none",
             description=description,
             warnings=warnings,

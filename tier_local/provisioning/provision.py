@@ -154,7 +154,7 @@ def read_request(request: bytes) -> SigningRequest:
         with zipfile.ZipFile(BytesIO(request)) as archive, archive.open(_REQUEST_FILE) as file:
             return SigningRequest.model_validate_json(file.read(_MAX_REQUEST_BYTES))
     except Exception as error:  # zipfile lets each decompressor's own errors through.
-        raise InvalidInputError("the file is not a signing request from `collegium hospital init`") from error
+        raise InvalidInputError("the hospital's signing request is malformed") from error
 
 
 def sign_request(ca_folder: Path, request: bytes, name: str, members_folder: Path | None = None) -> bytes:

@@ -3,12 +3,16 @@
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from collegium.machine.errors import ConflictError
 from contracts.digests import ZERO_DIGEST
+from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S
+from contracts.protocol.views import TaskView
+from tests.support.protocol_examples import TERMS
 from tests.support.validation_reports import build_report
 from tier_global.cli import validation
 from tier_global.errors import InnerJobError
@@ -83,3 +87,27 @@ def test_a_report_survives_the_hubs_outage_and_a_failed_repeat(
     assert validation.report_validation(*arguments) == first
     assert validation.report_validation(*arguments, repeat=True) == complete
     assert [each.args[-1] for each in backend.validate.call_args_list] == [1, min_sites, min_sites]
+
+
+def test_an_earlier_rounds_model_is_validated_but_not_delivered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = TaskView(TERMS, 1, NOW_S, 3, 3, 3, 0, False, False, "last", ("node",))
+    phases = {1: Phase.FINAL, 2: Phase.REJECTED}
+    chain = Mock(
+        task=lambda _: state,
+        round=lambda _, number: Mock(phase=phases[number], is_voided=False, aggregate_digest="first"),
+    )
+    for name in ("build_hub_transport", "connect_hub", "verify_model", "RoundFiles", "Client"):
+        monkeypatch.setattr(validation, name, MagicMock())
+    monkeypatch.setattr(validation, "Job", SimpleNamespace)
+    monkeypatch.setattr(validation, "connect_chain", lambda _: chain)
+    backend = Mock(validate=Mock(return_value=build_report(ZERO_DIGEST, ZERO_DIGEST)))
+    arguments = Mock(state_folder=tmp_path, address="node", delivers_models=True), backend, 1, str
+    validation.report_validation(*arguments, round_number=1)
+    assert backend.validate.call_args.args[0].parent_digest == "first"
+    assert validation.verify_model.call_args.args[-1].rounds_closed == 1
+    assert not backend.status.called
+    for number in (2, 4):
+        with pytest.raises(ConflictError):
+            validation.report_validation(*arguments, round_number=number)

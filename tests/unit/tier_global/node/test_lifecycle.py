@@ -17,6 +17,7 @@ PARTS = {
     "failed": ("ready", "failed"),
     "off": ("ready", "not_connected"),
     "offered": ("offered", "decision"),
+    "never joined": ("offered", "not_connected"),
     "refused": ("refused", None),
     "paused": ("approved", "paused"),
     "evasive": ("approved", "working"),
@@ -71,6 +72,12 @@ def test_waits_and_signing(
 def test_a_silent_hospital_holds_the_others_only_until_the_timeout(a: str, is_due: bool) -> None:
     task = make_task("approved", a=a, b="offered")
     assert assess_network(task, NETWORK, "north", 1, TIMEOUT_S, TIMEOUT_S).is_due == is_due
+
+
+@pytest.mark.parametrize(("b", "is_due"), [("paused", True), ("never joined", True), ("offered", False)])
+def test_a_hospital_that_is_away_delays_the_signature_by_under_a_minute(b: str, is_due: bool) -> None:
+    task = make_task("approved", a="ready", b=b)
+    assert assess_network(task, NETWORK, "north", 1, TIMEOUT_S, 50).is_due == is_due
 
 
 @pytest.mark.parametrize(("now_unix_s", "is_due"), [(10, False), (TIMEOUT_S, True)])
