@@ -1,6 +1,9 @@
-"""A task's life cycle with two networks and four hospitals, of which one refuses. No file is carried."""
+"""A task's life cycle with two networks and four hospitals, of which one refuses, and a further task."""
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -8,14 +11,16 @@ import psutil
 import pytest
 
 import collegium
+from collegium.machine.errors import NotFoundError
 from contracts.api.lifecycle import Wait
-from deploy.consortium.consortium import Consortium
+from contracts.task import TaskSpec
 from deploy.consortium.deployed.consortium import DeployedConsortium, deploy_consortium
+from deploy.consortium.deployed.council import MEMBERS, THRESHOLD
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
-from deploy.consortium.partition import write_partition
 from deploy.node.operations import Node
-from tests.support.kind_data import make_table
+from tests.support.deployed import create_installed_consortium
+from tests.support.kind_data import make_table, write_rows
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.tasks import TaskSummary
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
@@ -29,6 +34,7 @@ PARTITION = {
 SITES = [site for sites in PARTITION.values() for site in sites]
 REFUSER = "north-2"
 TIMEOUT_S = 300
+MAX_STEPS = 20
 
 
 class Parties:
@@ -83,8 +89,7 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     task = collegium.draft(
         rows, kind="tabular-classification", rounds=2, private=False, model_cache=tmp_path / "models"
     )
-    folders = write_partition(task.check(rows), PARTITION, layout.data)
-    consortium = Consortium.create(task.build(layout.task), folders, layout, task.model_cache)
+    consortium = create_installed_consortium(task, task.build(layout.task), rows, PARTITION, layout)
     template, digest = task.update(name="counts").build(tmp_path / "template"), consortium.task.spec.digest
     monkeypatch.setattr(DeployedConsortium, "approve_task", lambda *_: None)
     with deploy_consortium(consortium) as deployed:
@@ -114,6 +119,60 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert parties.list_sent(REFUSER, digest) == {"participation"}
         final_digest = parties.hub.client.task(1).parent_digest
         assert parties.hospitals["south-2"].describe_final_model(consortium.task.spec).digest == final_digest
+
+        assert play_further_task(parties, tmp_path) <= MAX_STEPS
+
+
+def play_further_task(parties: Parties, folder: Path) -> int:
+    """Take a private task from its draft to each hospital's export, and return the commands and calls used.
+
+    Each party learns what it needs from its own machine or from the hub. Polling is no step.
+    """
+    hub, layout, steps = parties.hub, parties.hub.layout, count(1)
+
+    def run_command(*arguments: str) -> Any:
+        next(steps)
+        return hub.run_command(*arguments)
+
+    sample, draft = write_rows(folder / "sample.jsonl", make_table(600, seed=9)), str(folder / "task.toml")
+    cache = f"--model-cache={folder / 'models'}"
+    run_command("draft", str(sample), "--kind=tabular-classification", "--rounds=1", f"--out={draft}", cache)
+    run_command("submit", draft, "--term=min_seats=2", cache)
+    parties.wait_for("the task's template", lambda: len(list(hub.client.task_templates())) == 2)
+    assert sum(each.asks_for_counts for each in hub.client.task_templates()) == 1, "only the admin's own"
+    for member in MEMBERS[:THRESHOLD]:
+        (action,) = run_command("council", "list", "--status=waiting")["items"]
+        keys = f"--deployment={layout.deployment}", f"--key-file={layout.council_key(member)}"
+        run_command("council", "approve", action["action"], *keys, "--yes")
+
+    def find_offer(site: str) -> TaskSummary | None:
+        return next((each for each in parties.hospitals[site].list_tasks() if each.task == 2), None)
+
+    parties.wait_for("the offers", lambda: all(map(find_offer, SITES)))
+    for name in PARTITION:
+        next(steps)
+        parties.run(name, "approve", "--task=2", "--yes")
+    for seed, site in enumerate(SITES, 10):
+        next(steps)
+        export = write_rows(folder / f"{site}.jsonl", make_table(600, seed))
+        parties.run(site, "approve", find_offer(site).digest, "--dataset=new", f"--records={export}", "--yes")
+
+    parties.wait_for("the task's end", lambda: all(find_offer(site).state == "finished" for site in SITES))
+    for site, hospital in parties.hospitals.items():
+        spec = hospital.find_offer(find_offer(site).digest)
+        assert "adapter" in parties.list_sent(site, spec.digest)
+        parties.wait_for("the model", partial(has_final_model, hospital, spec))
+        next(steps)
+        parties.run(site, "personalize", spec.digest, f"--digest={hub.client.task(2).parent_digest}")
+        run_command("export", str(hospital.find_results(spec.digest)), str(folder / site), cache)
+        assert list((folder / site).glob("*.onnx"))
+    return next(steps) - 1
+
+
+def has_final_model(hospital: Hospital, spec: TaskSpec) -> bool:
+    with suppress(NotFoundError):
+        return bool(hospital.describe_final_model(spec))
+    return False
 
 
 def count_records(parties: Parties, template: str) -> None:

@@ -1,6 +1,5 @@
 """A consortium with two tasks on the built-in chain, whose machines can be killed."""
 
-import shutil
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,7 +16,6 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.machine.api.store import Scope
 from collegium.system.supervisor import Child, Program
 from collegium.task_folder import BuiltTask
-from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.consortium import DeployedConsortium
 from deploy.consortium.deployed.council import THRESHOLD, create_council
 from deploy.consortium.deployed.hosts import Hosts
@@ -33,7 +31,7 @@ from deploy.consortium.deployed.services import (
 )
 from deploy.consortium.deployed.supervisor import Supervisor, contain_processes
 from deploy.consortium.layout import RunLayout
-from deploy.consortium.partition import write_partition
+from tests.support.deployed import create_installed_consortium
 from tests.support.kind_data import Rows, make_stays, make_table, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import authorize
@@ -183,14 +181,7 @@ def run_machines(folder: Path, rounds: int) -> Iterator[Machines]:
     partition: dict[str, dict[str, range]] = {name: {} for name in NETWORKS}
     for index, (network, name) in enumerate(HOSPITALS):
         partition[network][name] = range(index * PATIENTS, (index + 1) * PATIENTS)
-    # A site changes only the records in its own folder.
-    folders = {
-        network: {
-            name: shutil.move(each, layout.network(network) / name / "records") for name, each in own.items()
-        }
-        for network, own in write_partition(private.check(rows), partition, layout.data).items()
-    }
-    consortium = Consortium.create(studies[0].built, folders, layout, private.model_cache)
+    consortium = create_installed_consortium(private, studies[0].built, rows, partition, layout)
     with contain_processes(), closing(BuiltinChainHub(layout)) as hub:
         hub.supervisor.share_imports(trains=True)
         hub.found()

@@ -294,7 +294,13 @@ def build_network_table(consortium: Consortium, name: str, inner: InnerMode) -> 
         return consortium.networks[name].model_dump(mode="json", exclude_none=True)
     policies = consortium.read_policies(name)
     sites = (each.model_dump(include={"name", "validates_only"}) for each in consortium.networks[name].sites)
-    return {"sites": [each | {"policy_digest": policies[each["name"]].digest} for each in sites]}
+    table: dict[str, object] = {
+        "sites": [each | {"policy_digest": policies[each["name"]].digest} for each in sites]
+    }
+    if required := consortium.networks[name].required_sites:
+        # As in a simulation, a hospital that fails must not change the result unnoticed.
+        table["min_sites"] = required
+    return table
 
 
 def _create_ordered_keys(layout: RunLayout, networks: Collection[str]) -> dict[str, str]:
