@@ -64,7 +64,7 @@ ModelFile = Literal[
     "adapter.safetensors", "task.json", "validation.json", "adapter_config.json", "adapter_model.safetensors"
 ]
 TaskQuery = Annotated[int | None, Query(ge=1, le=MAX_SAFE_INTEGER)]
-RoundQuery = Annotated[int | None, Query(alias="round", ge=1, le=MAX_SAFE_INTEGER)]
+RoundQuery = Annotated[int | None, Query(alias="round", ge=0, le=MAX_SAFE_INTEGER)]
 NamePath = Annotated[SiteName, fastapi.Path(examples=["hospital-1"])]
 
 

@@ -267,7 +267,7 @@ def validate(
         typer.Option("--repeat", help="Ask the hospitals again, even if they have validated this model."),
     ] = False,
     round_number: Annotated[
-        int | None, typer.Option("--round", min=1, help="Validate this round's model instead of the latest.")
+        int | None, typer.Option("--round", min=0, help="Validate this round's model; 0 is the initial one.")
     ] = None,
     config: ConfigOption = None,
 ) -> CommandResult:

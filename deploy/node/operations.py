@@ -418,7 +418,7 @@ class Node:
         round_number: int | None = None,
     ) -> Validation:
         """Call `report_validation`, and return the results of this network alone."""
-        if not self.read_task(task).has_model:
+        if round_number is None and not self.read_task(task).has_model:
             raise ConflictError(f"no round of task {task} has produced a model yet", "no_model")
         progress(f"validating the model of task {task} at the hospitals")
         backend, sign_in = load_inner_backend(self.config), partial(request_token, self.config)

@@ -41,7 +41,7 @@ class ValidationService:
 
         Raises:
             NotAllowedError: The network is no longer a member.
-            NotFoundError: No final round of the task produced the model.
+            NotFoundError: The model is neither the task's initial adapter nor that of a final round.
             ConflictError: The model is voided or forged.
             UnprocessableError: The report is about another task spec.
             TooManyRequestsError: The network reports too often.
@@ -54,7 +54,7 @@ class ValidationService:
                 raise UnprocessableError(
                     f"task {task} has the spec {expected}, not {report.task_digest}", code="wrong_task"
                 )
-            round_number = require_model(unit, report.model_digest, task).round
+            round_number = _require_round(unit, task, report.model_digest)
             self._limiter.require(node)
             unit.merge(ValidationReport(task, report.model_digest, node, sha256_digest(text.encode()), text))
         self._combine(task, round_number, report.model_digest)
@@ -92,7 +92,7 @@ def require_validation(unit: UnitOfWork, task: int, model: str | None = None) ->
         ConflictError: The model is voided or forged.
     """
     model = model or require_task(unit, task).parent_digest
-    require_model(unit, model, task)
+    _require_round(unit, task, model)
     return load_validation(unit, task, model)
 
 
@@ -120,3 +120,10 @@ def _summarize(result: Validation) -> ValidationSummaryResponse:
         metric=next(metrics, None),
         is_recalibrated=result.recalibration is not None,
     )
+
+
+def _require_round(unit: UnitOfWork, task: int, model: str) -> int:
+    """Return the round that produced a usable model; 0 for the initial adapter, which can be any model."""
+    if model == require_task(unit, task).terms.initial_adapter_digest:
+        return 0
+    return require_model(unit, model, task).round

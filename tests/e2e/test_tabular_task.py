@@ -67,6 +67,7 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
         assert client.validation(1).overall == validation.overall
         assert validation.overall.metrics["auroc"].low > 0.8
 
+        check_initial_model(deployed.hub, consortium.task.spec.initial_adapter_digest)
         check_statistics(deployed.hub, consortium.task.spec.digest)
         run = collegium.Run.create(
             tmp_path / "result", consortium.task.spec, model_cache=consortium.model_cache
@@ -77,6 +78,13 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
         approve_at_all_hospitals(consortium.layout, digest := consortium.task.spec.digest)
         for policy in consortium.read_policies("north").values():
             assert (policy.grants[digest].uses, policy.grants[digest].outside_weights) == (DEFAULT_USES, ())
+
+
+def check_initial_model(hub: LocalHub, digest: str) -> None:
+    command = [BIN / "collegium", "node", "validate", "1", "--round=0"]
+    hub.supervisor.run("validate", [*command, "--config", hub.layout.node_settings("north")], timeout_s=600)
+    found = hub.client.validation(1, digest)
+    assert (found.model_digest, found.sites) == (digest, 2)
 
 
 def check_statistics(hub: LocalHub, spec_digest: str) -> None:

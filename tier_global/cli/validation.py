@@ -62,7 +62,7 @@ def report_validation(
         task: The task's number.
         sign_in: Returns an operator token.
         repeat: Ask the hospitals even if there is a report about this model.
-        round_number: The round that produced the model. Default: the task's latest model.
+        round_number: The round that produced the model, or 0 for the initial adapter. Default: the latest.
 
     Raises:
         ConflictError: That round produced no model.
@@ -102,6 +102,10 @@ def deliver_model(config: NodeConfig, backend: InnerBackend, task: int, token: s
 
 def _rewind(chain: JsonRpcChainView, task: int, state: TaskView, round_number: int) -> TaskView:
     """Return a task with the model of an earlier round. It is not over, so no hospital gets it as final."""
+    if round_number == 0:
+        return replace(
+            state, parent_digest=state.terms.initial_adapter_digest, rounds_closed=0, ended_unix_s=0
+        )
     view = chain.round(task, round_number) if round_number <= state.rounds_closed else None
     if view is None or view.phase is not Phase.FINAL or view.is_voided:
         raise ConflictError(f"round {round_number} of task {task} has produced no model", "no_model")
