@@ -209,7 +209,7 @@ class RiskTable:
         """Return the ROC, calibration and decision curves.
 
         Coarse ones show less of single risk bins. They have no ROC curve, only `MAIN_THRESHOLDS`, and up to
-        four calibration points, each with at least twice the records.
+        four calibration points.
         """
         return RiskCurves(
             roc=() if is_coarse else tuple(self._trace_roc()),

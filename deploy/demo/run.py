@@ -206,10 +206,9 @@ class DemoRun:
         if self.options.custom_data is not None:
             task, summary = custom_data.prepare(self.options.custom_data, cache, seed, folder)
             self.console.print(summary, markup=False, soft_wrap=True)
-            if (model := task.load_kind().model_folder) and (
-                size := count_parameters(model)
-            ) > DEMO_PARAMETERS:
-                profile.require_memory(size)
+            model_folder = task.load_kind().model_folder
+            if model_folder and (parameters := count_parameters(model_folder)) > DEMO_PARAMETERS:
+                profile.require_memory(parameters)
             return task
         task = Task.load(profile.draft, cache)
         if profile.name == "tiny":

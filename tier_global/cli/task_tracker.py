@@ -177,14 +177,12 @@ class TaskTracker:
             return
         self._hub_waits[task], address = found.waits, self._config.address
         own = next((each for each in found.networks if each.node == address), None)
-        # Only a refusal has a reason. One that is dated in the future would overrule later approvals.
-        if (
-            own
-            and own.reason
-            and address not in view.approved
-            and (at := own.since_unix_s or 0) <= self._now_unix_s
-        ):
-            self._decisions.adopt_refusal(task, at)
+        # Only a refusal has a reason.
+        if own is None or not own.reason or own.since_unix_s is None or address in view.approved:
+            return
+        # A refusal that is dated in the future would overrule later approvals.
+        if own.since_unix_s <= self._now_unix_s:
+            self._decisions.adopt_refusal(task, own.since_unix_s)
 
     def _read_templates(self) -> None:
         found = islice(self._login.connect().task_templates(), 1000)

@@ -72,9 +72,9 @@ class NodeConfig(BaseModel):
     ] = None
     """An installed Python class, as ``MODULE:NAME``, to use instead of the built-in inner tier."""
     decision_timeout_seconds: Annotated[float, Field(ge=0, allow_inf_nan=False)] = 259_200
-    """How long after your approval of a task the node waits for its running hospitals to get ready or refuse.
+    """Timeout for the running hospitals to get ready or refuse, from your approval of a task.
 
-    It then signs as soon as `min_sites` are ready. The same holds for counting a template's records.
+    The node then signs as soon as `min_sites` are ready. The same holds for counting a template's records.
     """
     delivers_models: bool = True
     """Whether the node sends a task's final model to the hospitals that approved the task."""

@@ -16,7 +16,7 @@ from collegium.machine.commands import DECISIONS_FOLDER
 from collegium.system.files import atomic_write
 
 Status = Literal["approved", "refused", "done"]
-"""`done`: the node has signed the task's approval, or has sent a template's counts. It does neither twice."""
+"""`done`: nothing is left to sign or count: the node has done that, or has adopted a refusal from the hub."""
 
 log = logging.getLogger("collegium.node")
 

@@ -25,7 +25,7 @@ from contracts.protocol.views import TaskView
 from tier_global.node.decisions import OperatorDecision
 
 MAX_ABSENCE_S = 40
-"""How long a hospital that is off or paused delays the node's signature. A restart takes less."""
+"""Timeout after which the node signs without a hospital that is off or paused."""
 _FILE = "tasks.json"
 
 
