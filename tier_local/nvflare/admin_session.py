@@ -51,8 +51,10 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
     from nvflare.fuel.flare_api.flare_api import new_secure_session
 
     from tier_local.nvflare.patches.admin_client import skip_config_search
+    from tier_local.nvflare.patches.private_keys import skip_own_key_validation
 
     skip_config_search()
+    skip_own_key_validation()
     if kit.role is not Role.ADMIN:
         raise InvalidInputError(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
     host, port = kit.server_address()

@@ -74,6 +74,7 @@ from tier_local.nvflare.patches.payload_checks import (
     resolve_datums_once,
     restrict_decodable_types,
 )
+from tier_local.nvflare.patches.private_keys import skip_own_key_validation
 from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
 from tier_local.provisioning.kit import Kit, Role
 
@@ -191,6 +192,7 @@ def apply_patches(kit: Kit) -> None:
     resolve_datums_once()
     disable_statistics()
     reduce_stream_overhead()
+    skip_own_key_validation()
     # NVFlare draws this on import. A restarted fork would repeat its IDs, and peers would drop its streams.
     patch(stream_utils, "sid_base", "30349c06a2f1").replace(time.time_ns() // 1000)
     restrict_handshakes()
