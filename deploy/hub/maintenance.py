@@ -38,8 +38,8 @@ _INTERVALS_S = {
     "disk": 3600,
 }
 _ROUND_CHECKS = ("coordinator", "nodes")
-_IDLE_INTERVAL_S = 30
-"""Interval of the ``_ROUND_CHECKS`` while no task can start a round. Any event makes them due."""
+_IDLE_INTERVAL_S = 20
+"""Interval of the ``_ROUND_CHECKS`` while no task waits for its next round. Any event makes them due."""
 _REGISTRATION_RETRY_S = 60
 _ROUNDS_PAUSED = "rounds are paused"
 
@@ -65,7 +65,7 @@ class Maintenance:
     _has_gas: bool | None = None
     """None until the balance could be read."""
     _is_checked: bool = False
-    _has_active_task: bool = False
+    _is_round_due: bool = False
     _last_event: int = 0
     _next_due_s: dict[str, float] = field(default_factory=dict)
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "maintenance"))
@@ -118,7 +118,7 @@ class Maintenance:
                     self._next_due_s[subject] = time.monotonic() + min(interval_s, 10)
                 else:
                     self._set_alert(subject, message)
-                    if subject in _ROUND_CHECKS and self._nodes is not None and not self._has_active_task:
+                    if subject in _ROUND_CHECKS and self._nodes is not None and not self._is_round_due:
                         self._next_due_s[subject] = time.monotonic() + _IDLE_INTERVAL_S
         self._is_checked = True
 
@@ -130,7 +130,7 @@ class Maintenance:
     def _check(self, subject: str, now_unix_s: int) -> str | None:
         with self.database.read() as unit:
             tasks = unit[ProjectionRepository].tasks()
-            self._has_active_task = any(task.may_open_rounds for task in tasks)
+            self._is_round_due = any(task.may_open_rounds and not task.has_open_round for task in tasks)
             if subject == "tokens":
                 return expiry_checks.check_token_expiry(unit, now_unix_s)
         match subject:

@@ -52,6 +52,8 @@ from tier_global.rounds.stages import STAGE_PHASES, Stage
 TICK_S = 0.25
 REPLY_WAIT_S = 2
 """Timeout of the long poll for replies between two ticks. Retries can be delayed by this much."""
+WORK_WAIT_S = 10
+"""The same timeout while every awaited node has its request, so that there is nothing to retry."""
 HUB_TIMEOUT_S = 120.0
 """Hub downtime after which the coordinator exits, but never before the phase's deadline.
 
@@ -193,8 +195,7 @@ class Coordinator:
                         f"phase {view.phase.label} is overdue and the round is not being advanced"
                     )
                 self._tick(view)
-                if self._is_waiting_for_work(view):
-                    self.mailbox.wait(REPLY_WAIT_S)
+                self._wait_for_replies(view)
             except HubUnavailableError as error:
                 if now_s >= next_warning_s:
                     log.warning("%s", error)
@@ -229,12 +230,16 @@ class Coordinator:
             self._send_requests(stage, nodes)
         self._absences.report(view, self._roster.is_connected)
 
-    def _is_waiting_for_work(self, view: RoundResponse) -> bool:
-        """Return whether the phase cannot end before a node replies, so that polling the hub is pointless."""
-        return self._left_s() > REPLY_WAIT_S and any(
-            STAGE_PHASES[pending.stage] is view.phase and pending.node in view.waiting_for
-            for pending in self._waiting.values()
-        )
+    def _wait_for_replies(self, view: RoundResponse) -> None:
+        """Block if the phase cannot end before a node replies, so that polling the hub is pointless."""
+        asked = {each.node for each in self._waiting.values() if STAGE_PHASES[each.stage] is view.phase}
+        if asked.isdisjoint(view.waiting_for):
+            return
+        # Near the deadline, a node that has lost its request must get another one quickly.
+        if asked.issuperset(view.waiting_for) and self._left_s() > 10 * WORK_WAIT_S:
+            self.mailbox.wait(WORK_WAIT_S)
+        elif self._left_s() > REPLY_WAIT_S:
+            self.mailbox.wait(REPLY_WAIT_S)
 
     # Requests
 

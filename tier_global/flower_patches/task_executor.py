@@ -7,7 +7,7 @@ Why: Flower revokes a claimed task that sends no heartbeat within 30 seconds. On
 process needs longer than that to start, and would be restarted forever. A fork has everything imported and
 starts within milliseconds, and no task is claimed before this process is ready. In addition, only the fork
 reads untrusted data, and it enters a sandbox first (``collegium.system.sandbox``). A fork that dies is
-reported at once; Flower would wait a minute for its heartbeat.
+reported after the current poll; Flower would wait a minute for its heartbeat.
 
 Tests: ``tests/integration/tier_global/test_flower.py``, ``tests/faults/test_busy_machine.py``.
 """
@@ -44,7 +44,7 @@ from tier_global.flower_patches.long_polling import MAX_WAIT_S, set_wait
 
 _MIN_POLL_INTERVAL_S = 0.2
 """Limits the request rate while Flower's daemon is down."""
-_BUSY_WAIT_S = 2
+_BUSY_WAIT_S = 10
 """Timeout of a long poll while a task runs. A killed task is noticed only between polls."""
 
 log = logging.getLogger("collegium.node")
