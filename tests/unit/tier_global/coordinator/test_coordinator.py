@@ -18,8 +18,9 @@ from contracts.protocol.messages import Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import TaskView
 from contracts.task.parent import Parent, next_parent, read_parent
-from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, MANIFEST, PHASE_S, SPEC, Sim
+from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, MANIFEST, PHASE_S, SPEC, Sim, SimMailbox
 from tests.support.task_specs import changed
+from tier_global.coordinator.coordinator import REPLY_WAIT_S, WORK_WAIT_S
 from tier_global.coordinator.mailbox import Delivery
 from tier_global.errors import InnerJobError, InnerJobRefusedError, RoundOverdueError
 from tier_global.keys import SigningKey
@@ -684,3 +685,23 @@ def test_a_missing_vote_does_not_abort_a_weighted_round(
     assert sim.coordinate() is Phase.FINAL
     assert all(each.accepted for each in sim.chain.tallies.values())
     assert absent.address not in sim.chain.reveals
+
+
+@pytest.mark.parametrize(("is_one_off", "longest_s"), [(False, WORK_WAIT_S), (True, REPLY_WAIT_S)])
+def test_polls_are_long_only_while_all_nodes_work_and_the_deadline_is_far(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_one_off: bool, longest_s: int
+) -> None:
+    monkeypatch.setattr("tests.support.global_sim.PHASE_S", 200)
+    sim, timeouts_s = Sim(tmp_path), []
+    handle = sim.run
+
+    def train_forever(connection: int, request: Request) -> Reply | None:
+        return None if isinstance(request, TrainRequest) else handle(connection, request)
+
+    monkeypatch.setattr(sim, "run", train_forever)
+    monkeypatch.setattr(SimMailbox, "wait", lambda _, timeout_s: timeouts_s.append(timeout_s))
+    if is_one_off:
+        del sim.connections[1]
+
+    assert sim.coordinate() is Phase.ABORTED
+    assert (max(timeouts_s), timeouts_s[-1]) == (longest_s, REPLY_WAIT_S)
