@@ -29,6 +29,11 @@ def load_ssl_context() -> ssl.SSLContext:
     return _context(os.environ.get(CA_VARIABLE, ""))
 
 
+def create_ssl_context() -> ssl.SSLContext:
+    """Like ``load_ssl_context``, but return a new context, which the caller may change."""
+    return _context.__wrapped__(os.environ.get(CA_VARIABLE, ""))
+
+
 def ca_bundle_path() -> str | None:
     """Return the path of one PEM file with all trusted CAs, for libraries that accept no SSL context.
 

@@ -2,9 +2,13 @@
 
 import logging
 import re
+import ssl
 from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
+from typing import Any
 from urllib.parse import unquote
 
+from collegium.http.ca_bundle import CaBundleError, ca_bundle_path, create_ssl_context
 from collegium.system.checks import Check, failed, ok
 from collegium.system.redaction import REDACTED
 from collegium.system.settings_file import InvalidSettingsError
@@ -43,10 +47,14 @@ class Destination:
             raise InvalidSettingsError(
                 f"{self.name}: Apprise does not know this service, or the URL lacks a part that it needs"
             )
-        self._apprise = Apprise(service, asset=asset)
+        self._service, self._apprise = service, Apprise(service, asset=asset)
 
     def send(self, title: str, body: str) -> None:
         """Send one message as plain text, or raise `NotifyError`."""
+        try:
+            _trust_machine_cas(self._service)
+        except CaBundleError as error:
+            raise NotifyError(f"{self.name}: {error}") from error
         result = self._apprise.notify(body, title, body_format="text", timeout=_TIMEOUT_S)
         reasons = [entry.message for entry in result.logs()]
         result.close()
@@ -61,6 +69,17 @@ class Destination:
             if part:
                 text = re.sub(rf"(?<!\w){re.escape(part)}(?!\w)", REDACTED, text, flags=re.IGNORECASE)
         return text
+
+
+def _trust_machine_cas(service: Any) -> None:
+    """Make a service trust the same CAs as this machine's other clients. Apprise has no option for that."""
+    from apprise.plugins.email import smtp
+
+    if service.verify_certificate:
+        # HTTP services pass this to Requests, which would otherwise trust only its own bundle.
+        service.verify_certificate = ca_bundle_path() or ssl.get_default_verify_paths().cafile or True
+    # Not the cached context: for a URL with `verify=no`, Apprise turns its checks off.
+    vars(smtp)["ssl"] = SimpleNamespace(**vars(ssl) | {"create_default_context": create_ssl_context})
 
 
 def load_destinations(urls: Sequence[str]) -> list[Destination]:

@@ -1,6 +1,7 @@
 """A real HTTP server and a real SMTP server that collect notifications."""
 
 import json
+import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -41,8 +42,8 @@ class Receivers:
 
 
 @contextmanager
-def receive_notifications() -> Iterator[Receivers]:
-    """Run both servers on the loopback interface."""
+def receive_notifications(tls: ssl.SSLContext | None = None) -> Iterator[Receivers]:
+    """Run both servers on the loopback interface; with `tls`, over HTTPS and STARTTLS."""
     receivers = Receivers()
 
     class Handler(BaseHTTPRequestHandler):
@@ -57,12 +58,15 @@ def receive_notifications() -> Iterator[Receivers]:
         def log_message(self, *_: object) -> None:
             pass
 
-    smtp = Controller(receivers, hostname="127.0.0.1", port=reserve_port(), ready_timeout=60)
+    smtp = Controller(receivers, hostname="127.0.0.1", port=reserve_port(), ready_timeout=60, tls_context=tls)
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as http:
+        if tls:
+            http.socket = tls.wrap_socket(http.socket, server_side=True)
+        web, mail = ("jsons", "mailtos") if tls else ("json", "mailto")
         threading.Thread(target=http.serve_forever, args=(0.01,), daemon=True).start()
         smtp.start()
-        receivers.webhook_url = f"json://127.0.0.1:{http.server_port}/{SECRET}"
-        receivers.mail_url = f"mailto://127.0.0.1:{smtp.port}?from=collegium@example.org&to=it@example.org"
+        receivers.webhook_url = f"{web}://127.0.0.1:{http.server_port}/{SECRET}"
+        receivers.mail_url = f"{mail}://127.0.0.1:{smtp.port}?from=collegium@example.org&to=it@example.org"
         try:
             yield receivers
         finally:

@@ -1,5 +1,8 @@
 """Notices reach a real HTTP server and a real SMTP server: once, after failures, and without secrets."""
 
+import ssl
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,6 +11,7 @@ import pytest
 from pydantic import TypeAdapter, ValidationError
 
 from collegium.database.unit_of_work import Database
+from collegium.http.ca_bundle import CA_VARIABLE
 from collegium.notifications.destinations import send_test
 from collegium.notifications.notices import Notice, NotifyUrls, TaskNews, list_task_notices
 from collegium.notifications.notifier import (
@@ -19,12 +23,15 @@ from collegium.notifications.notifier import (
     Notifier,
 )
 from collegium.notifications.tables import SentNotice
+from collegium.system.sandbox import Sandbox
 from collegium.system.settings_file import InvalidSettingsError
 from contracts.api.lifecycle import Wait
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import describe_validation_error
+from tests.support.certificates import self_signed
 from tests.support.databases import new_database, open_test_database
 from tests.support.notification_receivers import SECRET, Receivers, receive_notifications
+from tests.support.paths import REPOSITORY
 
 FIRST, SECOND = Notice("1", "first"), Notice("2", "second")
 
@@ -123,3 +130,21 @@ def test_bad_destinations_are_reported_without_their_secrets(party: Party, recei
     assert [each.state for each in checks] == ["ok", "failed", "failed", "failed"]
     assert SECRET not in f"{describe_validation_error(invalid.value)} {unknown.value} {checks}"
     assert [each.state for each in send_test([], "hub")] == ["failed"]
+
+
+def test_destinations_are_verified_with_the_private_ca(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    certificate, key = self_signed(tmp_path)
+    (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(certificate, key)
+    with receive_notifications(tls) as receivers:
+        urls = [receivers.webhook_url, receivers.mail_url]
+        assert [each.state for each in send_test([f"{receivers.mail_url}&verify=no"], "hub")] == ["ok"]
+        for file, state in (("", "failed"), (key, "failed"), (certificate, "ok")):
+            monkeypatch.setenv(CA_VARIABLE, str(file))
+            assert [each.state for each in send_test(urls, "hub")] == [state, state]
+        script = f"from {send_test.__module__} import send_test; print(*send_test({urls}, 'hub'))"
+        subprocess.run(
+            Sandbox(read=(REPOSITORY,)).command([sys.executable, "-c", script]), check=True, timeout=120
+        )
+        assert (len(receivers.webhooks), len(receivers.mails)) == (2, 3)
