@@ -26,7 +26,7 @@ from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import enter_sandbox
 from contracts.api.lifecycle import NetworkReports, Offer, Offers
 from contracts.api.status import NetworkStatus
-from tier_global.errors import InnerJobError, InnerJobTimeoutError
+from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import load_inner_backend
 from tier_global.node.forked_call import call_in_fork, receive_result, send_result
@@ -103,10 +103,13 @@ def open_sandboxed(
 
     def call(*arguments: _P.args, **options: _P.kwargs) -> _T:
         try:
+            ours.settimeout(2 * timeout_s)
             ours.sendall(json.dumps([arguments, options]).encode() + b"\n")
-            return receive_result(ours, result_type, 2 * timeout_s)
-        except (ConnectionError, InnerJobTimeoutError) as error:
+            # Tell a silent helper from one that reports a late job.
+            ours.recv(1, socket.MSG_PEEK)
+        except (ConnectionError, TimeoutError) as error:
             raise SystemExit("the process that calls the inner tier does not respond") from error
+        return receive_result(ours, result_type, timeout_s)
 
     helper = multiprocessing.get_context("fork").Process(target=serve)
     with theirs:

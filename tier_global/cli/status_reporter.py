@@ -200,7 +200,8 @@ def report_forever(config: NodeConfig) -> NoReturn:
         )
         loops: list[tuple[Callable[[], None], float]] = [
             (partial(_track_and_report, config, tracker, reporter, clock), 0),
-            (partial(starter.run_once, tracker), _WAKE_INTERVAL_S),
+            (partial(starter.sign_due, tracker), _WAKE_INTERVAL_S),
+            (partial(starter.count_due, tracker), _WAKE_INTERVAL_S),
         ]
         if any(steps.values()):
             loops.append((scheduler.run_once, _TASK_POLL_INTERVAL_S))

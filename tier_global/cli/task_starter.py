@@ -25,8 +25,8 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.inner import InnerBackend
 
-_Step = Literal["dry_run", "read_policy", "count"]
-_Result = NetworkPolicy | DatasetStatistics | None
+_Step = Literal["dry_run", "read_policy"]
+_Result = NetworkPolicy | None
 _STEP_TIMEOUT_S = 4000.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 20.0, 300.0
 _APPROVAL_TTL_S = 600
@@ -39,11 +39,15 @@ log = logging.getLogger("collegium.node")
 
 
 class TaskStarter:
-    """Signs the approvals and counts the templates that a `TaskTracker` finds due, one after the other.
+    """Signs the approvals and counts the templates that a `TaskTracker` finds due.
+
+    A count can take an hour, so `sign_due` and `count_due` belong in a thread each. Both log expected errors,
+    show them as waits, and retry with backoff.
 
     Args:
         load_config: Returns the node's settings, with its current key.
         run_step: Calls the inner tier with a step, a spec's JSON and the task's rounds.
+        count: Calls `InnerBackend.count` with a spec's JSON.
         clock: The time source.
     """
 
@@ -51,28 +55,36 @@ class TaskStarter:
         self,
         load_config: Callable[[], NodeConfig],
         run_step: Callable[[_Step, str, int], _Result],
+        count: Callable[[str], DatasetStatistics],
         clock: Clock,
     ) -> None:
-        self._load_config, self._run_step = load_config, run_step
+        self._load_config, self._run_step, self._count = load_config, run_step, count
         self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         self._counts: dict[str, DatasetStatistics] = {}
 
-    def run_once(self, tracker: TaskTracker) -> None:
-        """Do what is due. Expected errors are logged, shown as waits, and retried with backoff."""
+    def sign_due(self, tracker: TaskTracker) -> None:
+        """Sign the approvals and revocations that are due, in turn, because each needs the next nonce."""
+        for each in tracker.tasks:
+            if (task := each.offer.task) is None:
+                continue
+            if tracker.must_revoke(each):
+                self._attempt(tracker, task, "revoke the approval of task", partial(self._revoke, task))
+            elif each.is_due:
+                self._attempt(tracker, task, "sign the approval of task", partial(self._sign, task))
+
+    def count_due(self, tracker: TaskTracker) -> None:
+        """Count the records for the templates that are due."""
         for each in tracker.tasks:
             spec = tracker.find_spec(each.offer.spec_digest)
-            if each.offer.task is not None and tracker.must_revoke(each):
-                what, work = f"revoke the approval of task {each.key}", partial(self._revoke, each.offer.task)
-            elif not each.is_due or spec is None:
-                continue
-            elif each.offer.task is None:
-                what, work = f"count the records for the template {each.key}", partial(self._count, spec)
-            else:
-                what, work = f"sign the approval of task {each.key}", partial(self._sign, each.offer.task)
-            if self._retries.attempt(what, work):
-                tracker.failed.discard(each.key)
-            else:
-                tracker.failed.add(each.key)
+            if each.offer.task is None and each.is_due and spec is not None:
+                work = partial(self._report_counts, spec)
+                self._attempt(tracker, each.key, "count the records for the template", work)
+
+    def _attempt(self, tracker: TaskTracker, key: int | str, what: str, work: Callable[[], None]) -> None:
+        if self._retries.attempt(f"{what} {key}", work):
+            tracker.failed.discard(key)
+        else:
+            tracker.failed.add(key)
 
     def _sign(self, task: int) -> None:
         config = self._load_config()
@@ -102,14 +114,13 @@ class TaskStarter:
             member.revoke(task)
             log.warning("revoked the approval of task %d, which reached the chain after its refusal", task)
 
-    def _count(self, spec: TaskSpec) -> None:
+    def _report_counts(self, spec: TaskSpec) -> None:
         config, digest = self._load_config(), spec.digest
         if (decisions := Decisions(config.file)).read(digest) is not None:
             return
         # Counting again after the hub has failed would spend the hospitals' budgets again.
         if digest not in self._counts:
-            result = self._run_step("count", spec.canonical_bytes().decode(), 1)
-            self._counts[digest] = require_type(result, DatasetStatistics)
+            self._counts[digest] = self._count(spec.canonical_bytes().decode())
         # The operator may have refused during the count.
         if decisions.read(digest) is not None:
             return
@@ -125,16 +136,22 @@ def open_task_starter(
     config: NodeConfig, load_config: Callable[[], NodeConfig], clock: Clock
 ) -> Iterator[TaskStarter]:
     """Yield a `TaskStarter` that calls the inner tier in a sandbox. Enter it before reading any key."""
-    with open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_step:
-        yield TaskStarter(load_config, run_step, clock)
+    # A helper serves one call at a time.
+    with (
+        open_sandboxed(config, _count, TypeAdapter(DatasetStatistics), _STEP_TIMEOUT_S) as count,
+        open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_step,
+    ):
+        yield TaskStarter(load_config, run_step, count, clock)
+
+
+def _count(backend: InnerBackend, spec_text: str) -> DatasetStatistics:
+    return backend.count(TaskSpec.parse(spec_text.encode()))
 
 
 def _run_step(backend: InnerBackend, step: _Step, spec_text: str, rounds: int) -> _Result:
     if step == "read_policy":
         return backend.network_policy()
     spec = TaskSpec.parse(spec_text.encode())
-    if step == "count":
-        return backend.count(spec)
     with tempfile.TemporaryDirectory() as folder:
         checks = backend.checks(spec, Path(folder), must_run=True, rounds=rounds)
     if not all_pass(checks):

@@ -1,12 +1,19 @@
 """A node with its built-in inner tier: loading, errors, and sandboxed status queries."""
 
 import multiprocessing
+import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+from pydantic import TypeAdapter
 
+from collegium.system.clock import Clock
+from contracts.api.lifecycle import Offer
 from contracts.api.status import NetworkStatus, SiteStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
@@ -14,10 +21,14 @@ from contracts.task import TaskSpec
 from deploy.node.inner_backend import LocalTierBackend
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.node_settings import set_settings
-from tier_global.cli.sandboxed_calls import open_network_query
-from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
+from tests.support.protocol_examples import TERMS
+from tier_global.cli import task_starter
+from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
+from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
 from tier_global.node.factory import build_inner_process, load_inner_backend
+from tier_global.node.lifecycle import TrackedTask
 
 
 @pytest.fixture
@@ -93,3 +104,51 @@ def test_a_status_query_finds_the_key_neither_in_memory_nor_on_disk(
         with pytest.raises(InnerJobError) as failure:
             query.status()
     assert "PermissionError" in failure.value.detail
+
+
+def test_a_task_is_signed_while_a_template_is_counted(
+    config: NodeConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec, (ours, theirs), member = TaskSpec.parse(SPEC_BYTES), socket.socketpair(), Mock()
+
+    def count(*_: object) -> None:
+        theirs.send(b"s")
+        theirs.recv(1)
+
+    member.chain.task().approved, member.review_task.return_value = (
+        (),
+        SimpleNamespace(spec=spec, terms=TERMS),
+    )
+    monkeypatch.setattr(LocalTierBackend, "count", count)
+    monkeypatch.setattr(LocalTierBackend, "checks", Mock(return_value=[]))
+    monkeypatch.setattr(task_starter, "Member", lambda *_: member)
+    monkeypatch.setattr(task_starter, "connect_hub", Mock())
+    Decisions(config.file).write(1, "approved", TERMS.digest)
+    offers = [Offer(spec_digest=spec.digest, task=task) for task in (None, 1)]
+    tasks = [TrackedTask(offer=each, decision="approved", since_unix_s=0, is_due=True) for each in offers]
+    tracker = Mock(tasks=tasks, failed=set(), must_revoke=lambda _: False, find_spec=lambda _: spec)
+    ours.settimeout(60)
+    with (
+        ours,
+        theirs,
+        ThreadPoolExecutor() as pool,
+        task_starter.open_task_starter(config, lambda: config, Clock()) as starter,
+    ):
+        counting = pool.submit(starter.count_due, tracker)
+        ours.recv(1)
+        pool.submit(starter.sign_due, tracker).result(60)
+        assert (member.approve.called, counting.done()) == (True, False)
+        ours.send(b"e")
+        counting.result(60)
+    assert tracker.failed == {spec.digest}
+
+
+def test_a_late_job_does_not_end_the_reporter(config: NodeConfig) -> None:
+    def miss_deadline(_: object) -> None:
+        raise InnerJobTimeoutError("late")
+
+    with (
+        open_sandboxed(config, miss_deadline, TypeAdapter(None), 60) as call,
+        pytest.raises(InnerJobTimeoutError),
+    ):
+        call()

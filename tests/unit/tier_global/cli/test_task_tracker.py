@@ -78,7 +78,7 @@ def test_an_approval_that_the_hub_relays_after_a_refusal_is_revoked(
     member = Mock(address=node.config.address, chain=node.chain)
     monkeypatch.setattr(task_starter, "Member", lambda *_: member)
     monkeypatch.setattr(task_starter, "connect_hub", Mock())
-    task_starter.TaskStarter(lambda: node.config, Mock(), Clock()).run_once(node.tracker)
+    task_starter.TaskStarter(lambda: node.config, Mock(), Mock(), Clock()).sign_due(node.tracker)
     assert member.revoke.called == is_refused
 
 
