@@ -3,7 +3,7 @@
 Scores compare adapters, so most of the budget goes to the loss differences to the parent. The parent's own
 loss and the number of patients get the rest, and are much less precise.
 
-Shapes: P patients, A adapters (the parent first), V = A + 1 values of a vote.
+Shapes: B records, P patients, A adapters (the parent first), V = A + 1 values of a vote.
 """
 
 import math
@@ -15,6 +15,21 @@ from contracts.task.privacy import DifferentialPrivacy
 from tier_local.privacy.noise import sample_gaussian
 
 _COUNT_SHARE, _PARENT_SHARE, _DIFFERENCES_SHARE = 0.1, 0.2, 0.7
+
+
+def limit_gains(losses_BA: NDArray[np.float64], clip_nats: float) -> NDArray[np.float64]:
+    """Return records' losses without the gains whose price, had the outcome been another, would be clipped.
+
+    A candidate that rules out a rare event gains on everyone without it, and pays at most `clip_nats` for
+    each event. So it is credited only for lowering the parent's probability of the other outcome by that many
+    nats. With two outcomes, no risk then has a lower expected loss than a true one within that range.
+
+    Args:
+        losses_BA: The negative log-probability of each record's outcome.
+        clip_nats: The limit of a difference to the parent in `release_loss_sums`.
+    """
+    other_B1 = -np.expm1(-losses_BA[:, :1])
+    return np.maximum(losses_BA, -np.log1p(-other_B1 * math.exp(-clip_nats)))
 
 
 def release_loss_sums(

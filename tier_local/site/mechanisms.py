@@ -3,7 +3,7 @@
 One object decides how records are grouped and sampled, which noise a result gets and what it costs, so that
 these cannot disagree. The steps of DP-SGD run in the learner, on the groups that the mechanism gives it.
 
-Shapes: P patients, A adapters, S labels.
+Shapes: B records, P patients, A adapters, S labels.
 """
 
 from abc import ABC, abstractmethod
@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import JobKind
-from contracts.task.data import get_strata
+from contracts.task.data import get_strata, is_builtin_kind
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.data.records import group_by_unit
@@ -25,7 +25,7 @@ from tier_local.errors import PolicyRefusalError
 from tier_local.kinds.base import AnyKind
 from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.privacy.noise import Patients, sample_patients
-from tier_local.privacy.votes import release_loss_sums
+from tier_local.privacy.votes import limit_gains, release_loss_sums
 from tier_local.rules import Rule
 from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
@@ -285,8 +285,12 @@ class _Private(Mechanism):
             adjusted = with_offsets(examples, self._read_offsets())
             losses = learner.evaluate_per_example(adapters, adjusted, progress, separately=True)
             sizes = list(map(len, patients))
-            for column, name in enumerate(adapters):
-                losses_PA[:, column] = average_groups(clip_losses(losses[name]), sizes)
+            losses_BA = np.column_stack([clip_losses(losses[name]) for name in adapters])
+            data = self._scope.spec.data
+            # A plugin's loss need not be a log-probability.
+            if is_builtin_kind(data.kind) and (len(data.labels or ()) == 2 or data.tags.has_censoring):
+                losses_BA = limit_gains(losses_BA, self._settings.vote_clip_nats)
+            losses_PA = np.column_stack([average_groups(each, sizes) for each in losses_BA.T])
             # A patient with a record that no adapter can score counts as zero. One that only some cannot
             # score must count against those, or failing would be a way to win.
             is_scored_B = np.isfinite(list(losses.values())).any(axis=0)

@@ -108,6 +108,26 @@ def test_a_ruinous_candidate_does_not_shrink_the_gain_of_another(monkeypatch: py
     assert sums_A == pytest.approx([1.0, 0.9, 1.0 + SETTINGS.vote_clip_nats])
 
 
+@pytest.mark.parametrize(
+    ("parent", "clip_nats"), [(0.03, 1), (0.06, 1), (0.12, 1), (0.06, 0.25), (0.07, 0.25)]
+)
+def test_the_true_risk_wins_a_clipped_vote(
+    parent: float, clip_nats: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(votes, "sample_gaussian", lambda size, _: np.zeros(size))
+    risks_A = np.array([parent, 0.06, *np.geomspace(0.0005, 0.999, 50)])
+    losses_PA = votes.limit_gains(-np.log([risks_A] * 6 + [1 - risks_A] * 94), clip_nats)
+    _, sums_A = votes.release_loss_sums(
+        losses_PA, 8, SETTINGS.model_copy(update={"vote_clip_nats": clip_nats})
+    )
+    assert sums_A[1] < sums_A[2:].min()
+
+
+def test_limiting_gains_changes_neither_harm_nor_small_steps() -> None:
+    losses_BA = np.array([[0, 0.01, 8], [0.06, 0.03, 8], [2.8, 1.9, 8], [8, 7, 8]])
+    np.testing.assert_array_equal(votes.limit_gains(losses_BA, 1), losses_BA)
+
+
 def test_masks_cancel_only_in_the_whole_sum() -> None:
     identities = [Identity(name, rsa.generate_private_key(65537, 2048)) for name in "abc"]
     sessions = {each.site: MaskingSession(each, "work", 1) for each in identities}
