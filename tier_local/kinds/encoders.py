@@ -47,7 +47,8 @@ from tier_local.training.task_model import Scores
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
-outputs = model(**tokenizer("Your text", truncation={truncation}, return_tensors="pt")).logits"""
+logits = model(**tokenizer("Your text", truncation={truncation}, return_tensors="pt")).logits
+probabilities = logits.softmax(dim=-1)"""
 _PROBE = "Is 38.5 °C a Fever? "
 _DEFAULT_TOKENS = 510
 _RESERVED_POSITIONS = 2

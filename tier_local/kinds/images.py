@@ -40,7 +40,8 @@ from tier_local.training.adapters import AttachedAdapter
 
 _AUTO_CLASS = "AutoModelForImageClassification"
 _CALL = """processor = transformers.ViTImageProcessorPil.from_pretrained(".")
-outputs = model(**processor(image, return_tensors="pt")).logits  # with `image` opened by Pillow"""
+logits = model(**processor(image, return_tensors="pt")).logits  # with `image` opened by Pillow
+probabilities = logits.softmax(dim=-1)"""
 IMAGE_COLUMNS = ("image", "pixels", "img", "dicom", "image_path")
 _INPUT_COLUMNS = (*IMAGE_COLUMNS, "file_name", "file_path", "path", "file")
 _READ_DICOM = """```python

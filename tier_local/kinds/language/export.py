@@ -46,7 +46,12 @@ from tier_local.kinds.export_check import (
 )
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.kinds.language.generation import build_label_bias, compute_prefix_offsets
-from tier_local.kinds.model_card import escape_markdown, format_transformers_usage, write_model_card
+from tier_local.kinds.model_card import (
+    CALIBRATION_FILE,
+    escape_markdown,
+    format_transformers_usage,
+    write_model_card,
+)
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import (
     build_precision_options,
@@ -85,6 +90,18 @@ inputs = tokenizer.apply_chat_template(
 config = transformers.GenerationConfig.from_pretrained(".")
 output = model.generate(**inputs, generation_config=config)
 print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))"""
+_SCORE_LABELS = """
+
+import torch
+
+scores = []
+for label in {labels}:  # each label's tokens
+    ids = torch.tensor([inputs["input_ids"][0].tolist() + label[:-1]])
+    with torch.no_grad():
+        logits = model(input_ids=ids).logits[0, -len(label) :].float()
+    scores.append(logits.log_softmax(dim=-1)[range(len(label)), label].sum())
+scores = torch.stack(scores){calibration}
+probabilities = scores.softmax(dim=0)"""
 
 logger = logging.getLogger("collegium.export")
 
@@ -142,7 +159,7 @@ def export_model(
     library, usage = format_transformers_usage(
         resolve_auto_class(load_config(model_folder)),
         options,
-        _CALL.format(messages=_format_messages(messages)),
+        _CALL.format(messages=_format_messages(messages)) + _format_label_scoring(encoder, options),
         **({} if is_merged else build_precision_options(model_folder, spec.base_model.precision)),
     )
     write_model_card(spec, options, facts, library, f"{usage}\n\n{_describe_generation(encoder)}", folder)
@@ -215,6 +232,17 @@ def _build_generation_config(
         # refuses to save.
         generation.do_sample = True
     return generation
+
+
+def _format_label_scoring(encoder: Encoder, options: ExportOptions) -> str:
+    """Return the card's code for a classifier's probabilities; empty for any other task."""
+    if not encoder.label_token_ids:
+        return ""
+    calibration = ""
+    if options.label_offsets is not None:
+        offsets = options.label_offsets.tolist()
+        calibration = f" * {options.logit_scale} + torch.tensor({offsets})  # applies {CALIBRATION_FILE}"
+    return _SCORE_LABELS.format(labels=list(map(list, encoder.label_token_ids)), calibration=calibration)
 
 
 def _end_labels(encoder: Encoder, stop_token_ids: list[int]) -> list[list[int]]:

@@ -130,8 +130,8 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
                 encoder = transformers.AutoModel.from_pretrained(base)
                 inputs = encoder(torch.tensor(inputs)).last_hidden_state.mean(dim=1).detach().numpy()
             (outputs,) = onnxruntime.InferenceSession(out / "model.onnx").run(None, {"inputs": inputs})
-        is_softmax = task.spec.data.labels and (out / "model.onnx").exists()
-        wanted = calibrated.softmax(dim=1) if is_softmax else calibrated
+        is_softmax = task.spec.data.labels or name == "token-classification"
+        wanted = calibrated.softmax(dim=-1) if is_softmax else calibrated
         np.testing.assert_allclose(np.ravel(outputs), wanted.ravel(), rtol=1e-3, atol=1e-3)
     if is_lora:
         export_for_peft(task.spec, trained)
@@ -156,12 +156,12 @@ def check_prediction(trained: Run, row: dict[str, Any], outputs: torch.Tensor) -
 
 
 def run_card(folder: Path, row: dict[str, Any]) -> Any:
-    """Run the code in a model card on a row's text or image, and return its outputs."""
+    """Run the code in a model card on a row's text or image, and return its probabilities."""
     (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), re.DOTALL)
     names = {"image": Image.frombytes("L", (12, 12), bytes.fromhex(row["pixels"]))} if "pixels" in row else {}
     with chdir(folder), torch.no_grad():
         exec(code.replace("Your text", row.get("text", "")), names)
-    return names.get("outputs")
+    return names.get("probabilities")
 
 
 def test_onnx_export_logs_no_warning(

@@ -304,6 +304,26 @@ def test_single_token_labels_are_generated_as_they_are_scored(model: Path, tmp_p
         assert card["tokenizer"].decode(card["output"][0, -1]) == labels[best]
 
 
+@pytest.mark.parametrize("labels", [["A", "B"], ["grade 1", "no"]])
+@pytest.mark.parametrize("adapter", [WEIGHTS[0], *BEFORE_RECORDS])
+def test_a_classifiers_card_gives_calibrated_probabilities(
+    adapter: Any, labels: list[str], model: Path, tmp_path: Path
+) -> None:
+    trained, offsets = Trained(adapter, model), np.array([0, -1.0])
+    spec = changed(
+        trained.spec, data={"kind": "choices", "template": "plain", "labels": labels, "max_tokens": 32}
+    )
+    options = ExportOptions(str(model), label_offsets=offsets, logit_scale=0.5)
+    export_model(spec, trained.tensors, model, options, tmp_path)
+    kind = load_kind(spec.data, model)
+    examples = kind.encode([Record((Message(role="user", content="cough"),), 0)]).examples
+    (scores,) = kind.load_model(spec, torch.device("cpu"), None).classify(
+        trained.tensors, examples, lambda *_: None
+    )
+    expected = torch.tensor(0.5 * scores + offsets).softmax(dim=0)
+    np.testing.assert_allclose(run_card(tmp_path, "cough")["probabilities"], expected, rtol=1e-3)
+
+
 def test_the_base_models_penalties_do_not_change_a_classifiers_label(model: Path, tmp_path: Path) -> None:
     shutil.copytree(model, base := tmp_path / "base")
     (base / "generation_config.json").write_text('{"repetition_penalty": 1.2, "no_repeat_ngram_size": 1}')
