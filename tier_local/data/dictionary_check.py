@@ -17,7 +17,7 @@ import numpy as np
 from contracts.sanitize import join_names, quote, quote_all, sanitize_line
 from contracts.task.data import Data
 from contracts.task.dictionary import Column
-from tier_local.data.cells import EVENT_CODES
+from tier_local.data.cells import EVENT_CODES, has_value
 from tier_local.data.dictionary import UNREADABLE, CellReader, Finding
 from tier_local.data.dictionary_draft import find_missing_codes, is_zero_apart
 from tier_local.data.identifier_columns import split_words
@@ -49,6 +49,7 @@ class _Tally:
     findings: Counter[Finding] = field(default_factory=Counter)
     first: dict[Finding, str] = field(default_factory=dict)
     total: int = 0
+    blanks: int = 0
 
     def add(self, location: str, value: Any, finding: Finding | None) -> None:
         self.total += 1
@@ -118,7 +119,9 @@ class DictionaryCheck:
         converted, unreadable = dict(fields), []
         for name, reader in self._readers.items():
             if name in fields:
-                value = reader.convert(fields[name], partial(self._tallies[name][site].add, location))
+                tally = self._tallies[name][site]
+                value = reader.convert(fields[name], partial(tally.add, location))
+                tally.blanks += value is None and not has_value(fields[name])
                 converted[name] = value
                 if isinstance(value, str) and reader.column.type != "string":
                     unreadable.append(name)
@@ -174,6 +177,8 @@ class DictionaryCheck:
             yield _Problem(text, True, Finding.UNLISTED)
         elif tally.unlisted:
             yield from (_judge_labels if is_outcome else _judge_categories)(reader, tally)
+        elif reader.name == self._event or (is_outcome and len(reader.column.categories) == 2):
+            yield from _judge_blank_outcomes(reader, tally)
 
 
 def refuse_contradictions(contradictions: list[str]) -> None:
@@ -297,6 +302,17 @@ def _judge_labels(reader: CellReader, tally: _Tally) -> Iterator[_Problem]:
     if not reader.own.confirmed and (any if len(labels) == 2 else all)([lacks_label, is_common]):
         text = f"are not among the labels {quote_all(labels)}; list them under values in the mapping"
         yield _Problem(f"{text}, or under missingValues to leave their records out", True, Finding.UNLISTED)
+
+
+def _judge_blank_outcomes(reader: CellReader, tally: _Tally) -> Iterator[_Problem]:
+    """Refuse a check box's export, of which only the patients with the event would be left."""
+    is_frequent = tally.blanks >= max(_MIN_VALUES, _MAX_TYPO_SHARE * (tally.total + tally.blanks))
+    if is_frequent and len(tally.valid) == 1 and not reader.own.confirmed:
+        yield _Problem(
+            "many cells are empty, and all others have one outcome. If empty means the other one, "
+            'list "" under values in the mapping; if it means unknown, set confirmed = true there',
+            True,
+        )
 
 
 def _format_unit(column: Column) -> str:

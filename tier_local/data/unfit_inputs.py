@@ -23,6 +23,7 @@ _SITE_NAME = re.compile(
 )
 _LATE_NAME = re.compile(
     r"discharge|death|follow_?up|length_?of_?stay|(^|_)(died|dead|los|outcome|expired?)(_|$)"
+    r"|^(time|duration|time_to_event|(fu|os|pfs|dfs|surv(ival)?)_?(time|days|months|years))$"
 )
 _PART = re.compile(
     r"train(ing)?|test(ing)?|val(id(ation)?)?|dev(elopment)?|h[oe]ld.?out|external", re.IGNORECASE

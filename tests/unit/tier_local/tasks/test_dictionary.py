@@ -111,6 +111,27 @@ def test_a_second_time_is_no_input_of_a_survival_model() -> None:
     assert draft(rows, "tabular-survival")[0].spec.data.inputs == ("score", "sex")
 
 
+@pytest.mark.parametrize("name", ["time", "futime", "OS_MONTHS"])
+def test_a_classifiers_draft_doubts_a_time_of_follow_up(name: str) -> None:
+    assert repr(name) in draft(make_rows(**{name: lambda row: 3 * row["age"]}))[1]
+
+
+@pytest.mark.parametrize("blank", ["", None])
+@pytest.mark.parametrize(
+    ("kind", "name", "no"), [(TABLE, "label", "Alive"), ("tabular-survival", "event", 0)]
+)
+def test_an_outcome_that_is_blank_for_no_needs_a_mapping(
+    kind: str, name: str, no: object, blank: str | None
+) -> None:
+    task, _ = draft(rows := make_rows() if kind == TABLE else make_follow_up(200), kind)
+    own = change(rows, **{name: lambda row: blank if row[name] == no else row[name]})
+    with pytest.raises(DictionaryError, match=name):
+        task.check(own)
+    assert task.check(own, mapping={name: {"values": {"": no}}}).lines == task.check(rows).lines
+    assert len(task.check(own, mapping={name: {"confirmed": True}}).lines) < len(rows)
+    assert task.check(rows[:100] + own[100:]).lines
+
+
 def test_the_users_choices_replace_the_guesses(tmp_path: Path) -> None:
     (known := tmp_path / "known.toml").write_text('pain.type = "string"\ncreatinine.unit = "mg/dL"')
     file, out = (
