@@ -75,13 +75,14 @@ def require_granted_result(
 
     The server chooses round numbers and parents, so only the hospital's own log can tell how much was done.
     """
+    digest = spec.digest  # Each access serializes and hashes the spec.
     sent = [
         each
         for each in select_events(rows, EgressEvent)
-        if each.task_digest == spec.digest and _RESULT_USES.get(each.payloads[0].kind) == use
+        if each.task_digest == digest and _RESULT_USES.get(each.payloads[0].kind) == use
     ]
     total = _count_results(sent) + 1 if event is None else _count_results([*sent, event])
-    rounds = policy.grants[spec.digest].rounds
+    rounds = policy.grants[digest].rounds
     if total > (limit := count_granted_results(spec, rounds, use)):
         raise PolicyRefusalError(
             Rule.ROUNDS,
