@@ -117,9 +117,11 @@ class AdapterLoader:
         files: dict[str, _File | None] = {PARENT: self._parent}
         distinct: dict[str, Tensors] = {PARENT: manifest.decode(self._parent.data)}
         for name in sorted(request.adapters.keys() - {PARENT}):
-            files[name] = self._fetch(
+            files[name] = fetched = self._fetch(
                 request.adapters[name], manifest.file_bytes, request.adapter_digests.get(name)
             )
+            # Only downloads need validation: an aggregate is validated as it is written.
+            manifest.decode(fetched.data)
         if isinstance(request, Evaluate):
             proposals = self._fetch_proposals(request, distinct[PARENT])
             for name, recipe in sorted(request.recipes.items()):
@@ -129,7 +131,7 @@ class AdapterLoader:
         names = {self._parent.digest: PARENT}
         for name, file in files.items():
             if file is not None and file.digest not in names:
-                names[file.digest], distinct[name] = name, manifest.decode(file.data)
+                names[file.digest], distinct[name] = name, manifest.views(file.data)
         return SiteAdapters(
             distinct, {name: names[file.digest] if file else None for name, file in files.items()}
         )
