@@ -45,7 +45,7 @@ from tier_local.kinds.export_check import (
     require_same_outputs,
 )
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.kinds.language.generation import build_label_bias, compute_prefix_offsets
+from tier_local.kinds.language.generation import GREEDY_DECODING, build_label_bias, compute_prefix_offsets
 from tier_local.kinds.model_card import (
     CALIBRATION_FILE,
     escape_markdown,
@@ -209,11 +209,7 @@ def _build_generation_config(
     stop_token_ids = encoder.list_stop_tokens(published)
     if labels := _end_labels(encoder, stop_token_ids):
         generation = GenerationConfig(
-            # `generate` takes whatever is not set here from an adapter's base model.
-            do_sample=False,
-            num_beams=1,
-            repetition_penalty=1.0,
-            no_repeat_ngram_size=0,
+            **GREEDY_DECODING,
             max_new_tokens=max(map(len, encoder.label_token_ids)),
             sequence_bias=build_label_bias(labels, options.unscaled_offsets),
         )
@@ -318,7 +314,7 @@ def _describe_generation(encoder: Encoder) -> str:
         "`sequence_bias` allows only these responses; a tool that ignores that key must be given the list."
     )
     if max(map(len, encoder.label_token_ids)) > 1:
-        text += " `generate` chooses token by token, so in a close case it can miss the most probable label."
+        text += " `generate` chooses token by token, so it can miss the most probable label."
     return text
 
 

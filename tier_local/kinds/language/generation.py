@@ -6,7 +6,7 @@ Shapes: B batch size, T length of the longest prompt.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -19,6 +19,15 @@ from tier_local.devices import upload
 from tier_local.kinds.language.encoding import PAD
 from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS, GENERATION_SCALE, TokenBudget
 
+GREEDY_DECODING: Mapping[str, Any] = {
+    "do_sample": False,
+    "num_beams": 1,
+    "num_return_sequences": 1,
+    "repetition_penalty": 1.0,
+    "no_repeat_ngram_size": 0,
+    "min_new_tokens": 0,
+}
+"""Settings for a `GenerationConfig`. `generate` takes whatever is not set from the base model's."""
 _BATCH_ROWS = 64
 _LABEL_BIAS = 1000.0
 """Exceeds any difference between logits, and leaves float32 enough digits to compare them."""
@@ -59,12 +68,11 @@ def generate_completions(
         The token ids of each completion, without the stop token, in the order of `prompts`.
     """
     config = GenerationConfig(
+        **GREEDY_DECODING,
         max_new_tokens=max_new_tokens,
-        do_sample=False,
         temperature=1.0,
         top_p=1.0,
         top_k=50,
-        repetition_penalty=1.0,
         eos_token_id=list(stop_token_ids),
         # Any id works: padding is masked, and completions are cut at their stop token.
         pad_token_id=stop_token_ids[0] if stop_token_ids else 0,

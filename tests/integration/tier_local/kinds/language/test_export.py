@@ -1,5 +1,6 @@
 """Exports of every method match the trained model when loaded by PEFT and transformers alone."""
 
+import json
 import re
 import shutil
 from collections.abc import Callable
@@ -324,9 +325,11 @@ def test_a_classifiers_card_gives_calibrated_probabilities(
     np.testing.assert_allclose(run_card(tmp_path, "cough")["probabilities"], expected, rtol=1e-3)
 
 
-def test_the_base_models_penalties_do_not_change_a_classifiers_label(model: Path, tmp_path: Path) -> None:
+def test_the_base_models_settings_do_not_change_a_classifiers_label(model: Path, tmp_path: Path) -> None:
     shutil.copytree(model, base := tmp_path / "base")
-    (base / "generation_config.json").write_text('{"repetition_penalty": 1.2, "no_repeat_ngram_size": 1}')
+    settings = {"repetition_penalty": 1.2, "no_repeat_ngram_size": 1, "min_length": 99}
+    settings |= {"do_sample": True, "num_return_sequences": 2}
+    (base / "generation_config.json").write_text(json.dumps(settings))
     trained = Trained(WEIGHTS[0], base)
     data = {"kind": "choices", "template": "plain", "labels": ["0", "1"], "max_tokens": 32}
     options = ExportOptions(str(base), label_offsets=np.array([0, 50.0]))

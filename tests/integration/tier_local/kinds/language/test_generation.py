@@ -32,6 +32,18 @@ def test_completion_stops_at_an_end_token(model: PreTrainedModel) -> None:
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
+@pytest.mark.parametrize(
+    "setting", ["num_beams", "num_return_sequences", "no_repeat_ngram_size", "min_length", "min_new_tokens"]
+)
+def test_the_models_own_settings_do_not_change_a_completion(
+    model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch, setting: str
+) -> None:
+    stop_token_ids = generate_completions(model, PROMPTS, 1, [])[0]
+    greedy = generate_completions(model, PROMPTS, 40, stop_token_ids)
+    monkeypatch.setattr(model.generation_config, setting, 1 if "ngram" in setting else 30)
+    assert generate_completions(model, PROMPTS, 40, stop_token_ids) == greedy
+
+
 def test_all_prompts_are_completed_and_counted(
     model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
