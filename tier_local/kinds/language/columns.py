@@ -50,20 +50,19 @@ _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[
 _COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
 _TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
-_PREFERENCE_LABELS = frozenset(
-    ("label", "labels", "ktotag", "chosen", "ischosen", "desirable", "isdesirable")
-)
+_RATING = re.compile("labels?|ktotag|reward|issafe|(?:is)?(?:chosen|preferred|desirable|rejected)")
 """The columns in which TRL, LLaMA-Factory and others mark a completion as good or bad."""
 _RESPONSE = "(?:response|completion|answer|output|text|summary|message|conversation)s?"
 _CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?(?:chosen|preferred)(?:-?{_RESPONSE})?")
 _CANDIDATE = re.compile(f"({_RESPONSE})-?[a-k0-9]")
 _MEDIA_NAME = re.compile(
-    "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?"
+    "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?(?:-?(?:base64|bytes|[0-9]))?"
 )
 MEDIA_PLACEHOLDER = re.compile(
-    r"<(?:start_of_)?(?:image|audio|video)>|<\|(?:image|audio|video)(?:_\d+|_pad)?\|>|<img>[^<]*</img>"
+    r"<(?:start_of_)?(?:image|audio|video)(?: \d+)?>|data:(?:image|audio|video)/[\w.+-]+;base64,"
+    r"|<\|(?:image|audio|video)(?:_\d+|_pad)?\|>|<img>[^<]*</img>"
 )
-"""Matches the placeholder for an image, audio or video in prompts of LLaVA, Gemma, Llama, Phi and Qwen."""
+"""Matches a data URL of an image, audio or video, or its placeholder in LLaVA, Gemma, MMMU and others."""
 
 
 def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
@@ -157,7 +156,7 @@ def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) ->
         _refuse_preference_pairs(file, columns, named)
     if "completion" not in named and _simplify_columns(columns, "completion") == {"output"}:
         _refuse_ranked_outputs(file, columns["completion"][0])
-    if unused & _PREFERENCE_LABELS:
+    if any(map(_RATING.fullmatch, unused)):
         _refuse_rated_completions(file, columns, named)
     if any(map(_MEDIA_NAME.fullmatch, unused)):
         _refuse_media(file, columns)
@@ -220,18 +219,19 @@ def _refuse_rated_completions(file: RowFile, columns: Columns, named: Columns) -
         return
     ratings: dict[str, set[str]] = {}
     for fields, unused in _read_unused(file, columns):
-        for name in (unused[key] for key in unused.keys() & _PREFERENCE_LABELS):
+        for name in (unused[key] for key in filter(_RATING.fullmatch, unused)):
             ratings.setdefault(name, set()).add(str(fields[name]).strip().casefold().removesuffix(".0"))
     # Beside other names than TRL's, a column of zeros and ones may be a class, which the user can confirm.
     is_trl = "messages" in columns or "completion" in _simplify_columns(columns, "completion")
     for name, values in sorted(ratings.items()):
-        if values & ({"false", "0", "-1"} if is_trl else {"false"}):
+        word, *numbers = ("true", "1") if "rejected" in simplify_name(name) else ("false", "0", "-1")
+        if word in values or (is_trl and values.intersection(numbers)):
             raise InvalidInputError(
                 f"{file.path} holds preference data: its column {name!r} marks some completions as bad, "
                 "and they would be learnt as good ones; remove those rows, or rename the column if it "
                 "means something else"
             )
-        if (len(values) == 2 or values == {"0"}) and not named.keys() & {"messages", "completion"}:
+        if (len(values) == 2 or values == {numbers[0]}) and not named.keys() & {"messages", "completion"}:
             role = "messages" if "messages" in columns else "completion"
             raise InvalidInputError(
                 f"{file.path} seems to hold preference data: if its column {name!r} marks some completions "

@@ -112,6 +112,10 @@ RESPONSE = {"prompt": "Why?", "response": "So."}
         ({"instruction": "Why?", "output": ["So.", "No idea."]}, None, "preference"),
         *((RESPONSE | {name: False}, None, "preference") for name in ("labels", "chosen", "is_desirable")),
         (RESPONSE | {"label": 0}, None, "preference"),
+        *((RESPONSE | {name: False}, None, "preference") for name in ("preferred", "is_safe")),
+        (RESPONSE | {"rejected": True}, None, "preference"),
+        (RATED | {"reward": 1}, RATED | {"reward": -1}, "preference"),
+        *((RESPONSE | {name: "aGk="}, None, "images") for name in ("image_1", "image_base64")),
         ({"images": ["x.png"], "prompt": MESSAGES[:1], "completion": MESSAGES[1:]}, None, "images"),
         ({"image": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
         ({"img_name": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
@@ -148,6 +152,8 @@ def test_a_named_completion_may_have_a_class_beside_it(tmp_path: Path) -> None:
         RATED | {"image_id": "x"},
         RATED | {"image_path": "x.png"},
         RATED | {"video": True},
+        RATED | {"rejected": False},
+        RATED | {"is_rejected": 0},
         RATED | {"answer_1": "So.", "answer_2": "Thus."},
         {"image": "x.png", "text": "Why?", "label": "So."},
         {"text": "Why?", "label": "So.", "chosen_drug": "a", "rejected_drug": "b"},
@@ -169,7 +175,17 @@ def test_an_image_among_parts_that_are_stored_as_json_is_rejected(tmp_path: Path
         convert_row(tmp_path, {"messages": [MESSAGES[0] | {"content": content}, MESSAGES[1]]}, CHAT)
 
 
-@pytest.mark.parametrize("placeholder", ["<image>", "<img>x.jpg</img>", "<|image_1|>", "<start_of_image>"])
+@pytest.mark.parametrize(
+    "placeholder",
+    [
+        "<image>",
+        "<img>x.jpg</img>",
+        "<|image_1|>",
+        "<start_of_image>",
+        "<image 1>",
+        "![](data:image/png;base64,aGk=)",
+    ],
+)
 def test_a_prompt_with_an_images_placeholder_is_rejected(tmp_path: Path, placeholder: str) -> None:
     prompt = f"{placeholder} Why?"
     for row in (RATED | {"prompt": prompt}, {"messages": [MESSAGES[0] | {"content": prompt}, MESSAGES[1]]}):
