@@ -54,6 +54,7 @@ _RATING = re.compile("labels?|ktotag|reward|issafe|(?:is)?(?:chosen|preferred|de
 """The columns in which TRL, LLaMA-Factory and others mark a completion as good or bad."""
 _RESPONSE = "(?:response|completion|answer|output|text|summary|message|conversation)s?"
 _CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?(?:chosen|preferred)(?:-?{_RESPONSE})?")
+_REJECTED = re.compile(f"rejected-?{_RESPONSE}")
 _CANDIDATE = re.compile(f"({_RESPONSE})-?[a-k0-9]")
 _MEDIA_NAME = re.compile(
     "(?:image|img|figure|audio|video)s?(?P<location>-?(?:path|file|filename|name|url)s?)?(?:-?(?:base64|bytes|[0-9]))?"
@@ -152,7 +153,7 @@ def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) ->
     """Refuse formats whose other columns change what the prompt or the completion means."""
     # Each check reads the file again, so it runs only if a name calls for it.
     unused = {key for _, names in _read_unused(file, columns) for key in names}
-    if any(_CHOSEN.fullmatch(key) or _CANDIDATE.fullmatch(key) for key in unused):
+    if any(name.fullmatch(key) for name in (_CHOSEN, _REJECTED, _CANDIDATE) for key in unused):
         _refuse_preference_pairs(file, columns, named)
     if "completion" not in named and _simplify_columns(columns, "completion") == {"output"}:
         _refuse_ranked_outputs(file, columns["completion"][0])
@@ -189,6 +190,13 @@ def _refuse_preference_pairs(file: RowFile, columns: Columns, named: Columns) ->
                     "training is not supported; to learn only the chosen completions, pass --column "
                     f"completion={unused[key]}"
                 )
+        role = "messages" if "messages" in columns else "completion"
+        rejected = next((unused[key] for key in unused if _REJECTED.fullmatch(key)), None)
+        if rejected and role in columns and role not in named:
+            raise InvalidInputError(
+                f"{file.path} holds preference pairs ({columns[role][0]}, {rejected}), and preference "
+                f"training is not supported; to learn only the first, pass --column {role}={columns[role][0]}"
+            )
         candidates = {name: found[1] for key, name in unused.items() if (found := _CANDIDATE.fullmatch(key))}
         if not has_target and len(candidates) == 2 and len(set(candidates.values())) == 1:
             raise InvalidInputError(

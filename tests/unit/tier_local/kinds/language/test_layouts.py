@@ -113,6 +113,8 @@ RESPONSE = {"prompt": "Why?", "response": "So."}
         *((RESPONSE | {name: False}, None, "preference") for name in ("labels", "chosen", "is_desirable")),
         (RESPONSE | {"label": 0}, None, "preference"),
         *((RESPONSE | {name: False}, None, "preference") for name in ("preferred", "is_safe")),
+        (RESPONSE | {"rejected_response": "No."}, None, "preference"),
+        ({"messages": MESSAGES, "rejected_response": "No."}, None, "preference"),
         (RESPONSE | {"rejected": True}, None, "preference"),
         (RATED | {"reward": 1}, RATED | {"reward": -1}, "preference"),
         *((RESPONSE | {name: "aGk="}, None, "images") for name in ("image_1", "image_base64")),
@@ -132,6 +134,8 @@ def test_data_that_would_be_learnt_wrongly_is_refused(
 
 def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
     assert convert_row(tmp_path, PAIR, CHAT, "completion=chosen") == {"messages": MESSAGES}
+    paired = {"messages": MESSAGES, "rejected_response": "No."}
+    assert convert_row(tmp_path, paired, CHAT, "messages=messages") == {"messages": MESSAGES}
     ranked = {"instruction": "Why?", "output": ["So.", "No idea."]}
     assert convert_row(tmp_path, ranked, CHAT, "completion=output.0") == {"messages": MESSAGES}
     assert convert_row(tmp_path, {"messages": MESSAGES, "images": "[]"}, CHAT) == {"messages": MESSAGES}
