@@ -90,6 +90,7 @@ inputs = tokenizer.apply_chat_template(
 config = transformers.GenerationConfig.from_pretrained(".")
 output = model.generate(**inputs, generation_config=config)
 print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))"""
+_CLEAR_STOP_STRINGS = "model.generation_config.stop_strings = None  # training did not use them\n"
 _SCORE_LABELS = """
 
 import torch
@@ -129,6 +130,7 @@ def export_model(
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder, takes_parts)
     generation = _build_generation_config(published.generation_config, tokenizer, encoder, options)
     is_rounded = is_merged and spec.base_model.precision == "float32" and published.dtype != torch.float32
+    call = _CLEAR_STOP_STRINGS + _CALL if published.generation_config.stop_strings else _CALL
     del published
     messages = _build_messages(encoder.data, _supports_system_role(tokenizer))
 
@@ -159,7 +161,7 @@ def export_model(
     library, usage = format_transformers_usage(
         resolve_auto_class(load_config(model_folder)),
         options,
-        _CALL.format(messages=_format_messages(messages)) + _format_label_scoring(encoder, options),
+        call.format(messages=_format_messages(messages)) + _format_label_scoring(encoder, options),
         **({} if is_merged else build_precision_options(model_folder, spec.base_model.precision)),
     )
     write_model_card(spec, options, facts, library, f"{usage}\n\n{_describe_generation(encoder)}", folder)
@@ -216,6 +218,7 @@ def _build_generation_config(
     else:
         generation = copy.deepcopy(published)
         generation.max_length, generation.max_new_tokens = None, encoder.data.max_tokens
+        generation.stop_strings = None
     # Transformers rejects an empty list. A classification task may have no stop token.
     generation.eos_token_id = stop_token_ids or None
     generation.pad_token_id = next(
@@ -394,6 +397,7 @@ def _verify_outputs(
         return
 
     config = GenerationConfig.from_pretrained(folder, local_files_only=True)
+    model.generation_config.stop_strings = None
     # As a server would, so that the model has to stop by itself.
     config.max_new_tokens += 2 if config.eos_token_id else 0
     prompt_1T, ended = torch.tensor([prompt]), _end_labels(encoder, config.eos_token_id or [])

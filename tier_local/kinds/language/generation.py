@@ -77,6 +77,8 @@ def generate_completions(
         # Any id works: padding is masked, and completions are cut at their stop token.
         pad_token_id=stop_token_ids[0] if stop_token_ids else 0,
     )
+    # No setting can turn these off, and `generate` would fail without a tokenizer.
+    model.generation_config.stop_strings = None
     # Longest first, so that running out of memory shows at once.
     order = sorted(range(len(prompts)), key=lambda index: -len(prompts[index]))
 

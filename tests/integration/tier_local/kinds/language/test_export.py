@@ -328,7 +328,7 @@ def test_a_classifiers_card_gives_calibrated_probabilities(
 def test_the_base_models_settings_do_not_change_a_classifiers_label(model: Path, tmp_path: Path) -> None:
     shutil.copytree(model, base := tmp_path / "base")
     settings = {"repetition_penalty": 1.2, "no_repeat_ngram_size": 1, "min_length": 99}
-    settings |= {"do_sample": True, "num_return_sequences": 2}
+    settings |= {"do_sample": True, "num_return_sequences": 2, "stop_strings": ["\n"]}
     (base / "generation_config.json").write_text(json.dumps(settings))
     trained = Trained(WEIGHTS[0], base)
     data = {"kind": "choices", "template": "plain", "labels": ["0", "1"], "max_tokens": 32}

@@ -33,14 +33,19 @@ def test_completion_stops_at_an_end_token(model: PreTrainedModel) -> None:
 
 
 @pytest.mark.parametrize(
-    "setting", ["num_beams", "num_return_sequences", "no_repeat_ngram_size", "min_length", "min_new_tokens"]
+    ("setting", "value"),
+    [
+        *((name, 30) for name in ("num_beams", "num_return_sequences", "min_length", "min_new_tokens")),
+        ("no_repeat_ngram_size", 1),
+        ("stop_strings", ["\n"]),
+    ],
 )
 def test_the_models_own_settings_do_not_change_a_completion(
-    model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch, setting: str
+    model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch, setting: str, value: object
 ) -> None:
     stop_token_ids = generate_completions(model, PROMPTS, 1, [])[0]
     greedy = generate_completions(model, PROMPTS, 40, stop_token_ids)
-    monkeypatch.setattr(model.generation_config, setting, 1 if "ngram" in setting else 30)
+    monkeypatch.setattr(model.generation_config, setting, value)
     assert generate_completions(model, PROMPTS, 40, stop_token_ids) == greedy
 
 
