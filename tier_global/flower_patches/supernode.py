@@ -7,7 +7,8 @@ Replaces: the ``flower-supernode`` command, by wrapping ``flwr.supernode.cli.flo
 Why: Flower's main loop takes no message until it has sent the previous one's reply, so one task's job would
 block all other tasks. It also sleeps between polls. Flower uses its own CA bundle instead of the one that all
 other clients on the node trust. And when the hub sends something unexpected, ``flower_supernode`` returns
-while its runtime API keeps the process alive, so the supervisor would never restart it.
+while its runtime API keeps the process alive, so the supervisor would never restart it. Finally, the
+SuperLink would refuse a killed SuperNode's successor for a minute, because it takes the node for online.
 
 Tests: ``tests/integration/tier_global/test_flower.py``.
 """
@@ -19,9 +20,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
+import httpx
+from flwr.proto.fleet_pb2 import ActivateNodeRequest, ActivateNodeResponse, DeactivateNodeRequest, DeactivateNodeResponse
 from flwr.supercore.run import RunNotRunningException
 from flwr.supernode import fleet_http_connection, start_client_internal
 from flwr.supernode import main as runtime_api
@@ -30,6 +34,7 @@ from flwr.supernode.fleet_http_client import FleetHttpClient
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from collegium.http.ca_bundle import ca_bundle_path
+from collegium.system.files import atomic_write, read_untrusted_file
 from collegium.system.patching import patch, stands_in_for
 from tier_global.flower_patches.long_polling import (
     ACQUIRE_TASK_PATH,
@@ -46,15 +51,20 @@ _MIN_POLL_INTERVAL_S = 0.25
 
 
 @stands_in_for("flwr.supernode.cli.flower_supernode", "e637b07a7315")
-def run_patched_supernode() -> NoReturn:
+def run_patched_supernode(node_id_file: Path) -> NoReturn:
     """Run Flower's client daemon with the options in ``sys.argv``, and exit with code 1 if it returns.
 
     Unless the options name root certificates or turn TLS off, adds this machine's CA bundle to ``sys.argv``,
     so that Flower trusts it instead of its own.
+
+    Args:
+        node_id_file: Holds Flower's node ID while the node is active, and so also after a kill.
     """
     if not {"--insecure", "--root-certificates"} & set(sys.argv):
         ca_file = ca_bundle_path() or ssl.get_default_verify_paths().cafile
         sys.argv += ["--root-certificates", ca_file] if ca_file else []
+    _FleetClient.node_id_file = node_id_file
+    patch(fleet_http_connection, "FleetHttpClient", "5d521742bbae").replace(_FleetClient)
     polls = LongPolls()
     _enable_long_polling(polls)
     _handle_runs_concurrently(partial(polls.notify, ACQUIRE_TASK_PATH))
@@ -63,14 +73,36 @@ def run_patched_supernode() -> NoReturn:
     os._exit(1)
 
 
-class _LongPollingFleetClient(FleetHttpClient):
+class _FleetClient(FleetHttpClient):
+    """A client of the SuperLink that uses long polling, and deactivates its killed predecessor.
+
+    Backups lack the file with the node ID, so a restored copy cannot displace a node that still runs.
+    """
+
+    node_id_file: Path
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         set_wait(self, MAX_WAIT_S)
 
+    def ActivateNode(self, request: ActivateNodeRequest) -> ActivateNodeResponse:  # noqa: N802
+        # These fail after a clean stop, or if the SuperLink has already dropped the predecessor.
+        with suppress(OSError, ValueError, httpx.HTTPStatusError):
+            super().DeactivateNode(DeactivateNodeRequest(node_id=int(read_untrusted_file(self.node_id_file))))
+        response = super().ActivateNode(request)
+        # With a full disk, the node must still be able to send its stored replies.
+        with suppress(OSError):
+            atomic_write(self.node_id_file, str(response.node_id).encode())
+        return response
+
+    def DeactivateNode(self, request: DeactivateNodeRequest) -> DeactivateNodeResponse:  # noqa: N802
+        response = super().DeactivateNode(request)
+        self.node_id_file.unlink(missing_ok=True)
+        return response
+
 
 def _enable_long_polling(polls: LongPolls) -> None:
-    """Hold the polls of the SuperNode at the hub, and those of the message handler at the SuperNode."""
+    """Hold the polls of the message handler at the SuperNode."""
     create_app = runtime_api.create_app
 
     def create_long_polling_app(**arguments: Any) -> ASGIApp:
@@ -85,7 +117,6 @@ def _enable_long_polling(polls: LongPolls) -> None:
         return app
 
     patch_uvicorn(polls)
-    patch(fleet_http_connection, "FleetHttpClient", "5d521742bbae").replace(_LongPollingFleetClient)
     patch(runtime_api, "create_app", "df371c8c1eaf").replace(create_long_polling_app)
 
 

@@ -2,6 +2,7 @@
 
 import os
 import sys
+from pathlib import Path
 
 from collegium.http.proxies import build_no_proxy_env
 from collegium.system.processes import die_with_parent
@@ -10,4 +11,4 @@ from tier_global.flower_patches.supernode import run_patched_supernode
 if __name__ == "__main__":
     die_with_parent(int(sys.argv.pop(1)))
     os.environ.update(build_no_proxy_env())
-    run_patched_supernode()
+    run_patched_supernode(Path(sys.argv.pop(1)))

@@ -72,6 +72,7 @@ def build_supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
     return {
         _DAEMON: [
             *(*module, "tier_global.supernode.daemon", str(os.getpid())),
+            str(config.state_folder / "flower-node-id"),
             *("--superlink", f"{host}:{link.port or PORTS[link.scheme]}", *_link_options(config)),
             *("--host", _HOST, "--port", str(port)),
             *("--isolation", "process", "--superexec-auth-secret-file", str(secret_file)),

@@ -465,6 +465,26 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         assert not rig.has_ended("unregistered")
 
 
+def test_a_killed_node_reconnects_at_once_but_its_copy_is_refused(tmp_path: Path) -> None:
+    tls = self_signed(tmp_path)
+    with consortium_in(tmp_path, tls) as consortium:
+        rig, node, key_file = consortium.rig, next(iter(consortium.world.nodes)), tmp_path / "flower.key"
+        assert register_node(rig.client_home, node, make_flower_key(key_file))
+        for name in ("original", "copy"):
+            write_node(consortium, node, name, hub_ca_file=str(tls[0]), flower_key_file=str(key_file))
+        consortium.start_node("original")
+        until(lambda: "SuperNode ID" in rig.read_log("original"), REPLY_TIMEOUT_S, "a connection")
+
+        os.kill(find_supernode(consortium, "original"), signal.SIGKILL)
+
+        until(lambda: rig.read_log("original").count("SuperNode ID") == 2, REPLY_TIMEOUT_S, "another one")
+        restart = re.compile("flower-supernode .*restarting")
+        assert len(restart.findall(rig.read_log("original"))) == 1
+        consortium.start_node("copy")
+        until(lambda: bool(restart.search(rig.read_log("copy"))), REPLY_TIMEOUT_S, "a refusal")
+        assert "SuperNode ID" not in rig.read_log("copy")
+
+
 def registered(rig: FlowerRig) -> dict[str, Registration]:
     known = fetch_superlink_nodes(rig.client_home)
     assert known.online == set()
