@@ -52,6 +52,8 @@ _TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
 _RATING = re.compile("labels?|ktotag|reward|issafe|(?:is)?(?:chosen|preferred|desirable|rejected)")
 """The columns in which TRL, LLaMA-Factory and others mark a completion as good or bad."""
+_GRADE = re.compile("(?:overall|quality|reward)?(?:score|rating|reward)|rank|quality|helpfulness|correctness")
+"""The columns in which UltraFeedback, HelpSteer, OpenAssistant and others grade a completion."""
 _RESPONSE = "(?:response|completion|answer|output|text|summary|message|conversation)s?"
 _CHOSEN = re.compile(f"(?:{_RESPONSE}-?)?(?:chosen|preferred)(?:-?{_RESPONSE})?")
 _REJECTED = re.compile(f"rejected-?{_RESPONSE}")
@@ -159,6 +161,8 @@ def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) ->
         _refuse_ranked_outputs(file, columns["completion"][0])
     if any(map(_RATING.fullmatch, unused)):
         _refuse_rated_completions(file, columns, named)
+    if any(map(_GRADE.fullmatch, unused)):
+        _refuse_graded_completions(file, columns, named)
     if any(map(_MEDIA_NAME.fullmatch, unused)):
         _refuse_media(file, columns)
 
@@ -246,6 +250,23 @@ def _refuse_rated_completions(file: RowFile, columns: Columns, named: Columns) -
                 "as bad, remove those rows, or they would be learnt as good ones. If it means something "
                 f"else, pass --column {role}={columns[role][0]}"
             )
+
+
+def _refuse_graded_completions(file: RowFile, columns: Columns, named: Columns) -> None:
+    """Refuse completions with different grades, until the user names their column."""
+    role = "messages" if "messages" in columns else "completion"
+    # Beside a class label, a score describes the text, as the stars of a review do.
+    if role in named or _simplify_columns(columns, role) <= {"label"}:
+        return
+    first_grades: dict[str, Any] = {}
+    for fields, unused in _read_unused(file, columns):
+        for name in (unused[key] for key in filter(_GRADE.fullmatch, unused)):
+            if first_grades.setdefault(name, fields[name]) != fields[name]:
+                raise InvalidInputError(
+                    f"{file.path} seems to hold preference data: if its column {name!r} grades the "
+                    "completions, remove the poor ones, or they would be learnt as good ones. To learn all "
+                    f"that are in the file, pass --column {role}={columns[role][0]}"
+                )
 
 
 def _refuse_media(file: RowFile, columns: Columns) -> None:

@@ -117,6 +117,11 @@ RESPONSE = {"prompt": "Why?", "response": "So."}
         ({"messages": MESSAGES, "rejected_response": "No."}, None, "preference"),
         (RESPONSE | {"rejected": True}, None, "preference"),
         (RATED | {"reward": 1}, RATED | {"reward": -1}, "preference"),
+        *(
+            (row | {name: 4}, row | {name: 1.5}, "preference")
+            for row in (RESPONSE, {"messages": MESSAGES})
+            for name in ("score", "overall_score", "Rating", "helpfulness")
+        ),
         *((RESPONSE | {name: "aGk="}, None, "images") for name in ("image_1", "image_base64")),
         ({"images": ["x.png"], "prompt": MESSAGES[:1], "completion": MESSAGES[1:]}, None, "images"),
         ({"image": "x.png", "question": "Why?", "answer": "So."}, None, "images"),
@@ -143,8 +148,17 @@ def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
     assert convert_row(tmp_path, {"text": "Why?", "label": "0"}, CHAT)["messages"][1]["content"] == "0"
 
 
-def test_a_named_completion_may_have_a_class_beside_it(tmp_path: Path) -> None:
-    rows = [RESPONSE | {"label": label} for label in (0, 1)]
+@pytest.mark.parametrize(
+    ("row", "name", "other"),
+    [(RATED, "score", 5), (RATED, "pain_score", 1), ({"text": "Why?", "label": "So."}, "rating", 1)],
+)
+def test_a_score_that_ranks_no_completion_is_accepted(tmp_path: Path, row: Any, name: str, other: int) -> None:
+    assert convert_row(tmp_path, row | {name: 5}, CHAT, beside=row | {name: other}) == {"messages": MESSAGES}
+
+
+@pytest.mark.parametrize("name", ["label", "score"])
+def test_a_named_completion_may_have_a_class_beside_it(tmp_path: Path, name: str) -> None:
+    rows = [RESPONSE | {name: label} for label in (0, 1)]
     assert convert_row(tmp_path, rows[0], CHAT, "completion=response", beside=rows[1]) == {
         "messages": MESSAGES
     }
