@@ -465,6 +465,8 @@ class Run:
             print_status(f"warning: {warning}")
         if not examples:
             raise InvalidInputError(f"no record is usable; {results[0]['error']}")
+        for name in check.list_empty_inputs():
+            print_status(f"warning: {name!r} is missing in every record, so no prediction can use it")
         if unusable := len(results) - len(examples):
             print_status(f"warning: {unusable} record(s) have no prediction; see the column `error`")
         if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):

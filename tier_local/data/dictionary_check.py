@@ -149,6 +149,16 @@ class DictionaryCheck:
                     return name
         return None
 
+    def list_empty_inputs(self) -> list[str]:
+        """Return the inputs that had no value in any converted row, unless the mapping calls them absent."""
+        return [
+            name
+            for name, reader in self._readers.items()
+            if name not in self._outcomes
+            and not reader.own.absent
+            and not any(tally.total for tally in self._tallies[name].values())
+        ]
+
     def _check_mapping(self, reader: CellReader) -> Iterator[str]:
         name, column, own = reader.name, reader.column, reader.own
         if isinstance(reader, ImageReader):

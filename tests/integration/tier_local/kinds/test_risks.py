@@ -113,6 +113,19 @@ def test_the_consortiums_recalibration_applies_everywhere(run: collegium.Run, tm
     assert "× 0.600 -1.500" in (out / "README.md").read_text()
 
 
+def test_predicting_names_an_input_that_no_record_has(
+    run: collegium.Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    name, rows = run.spec.data.columns[0], make_table(20, seed=1)
+    emptied = [row | {name: None} for row in rows]
+    capsys.readouterr()
+    predict(run, emptied + rows)
+    predict(run, emptied, mapping={name: {"absent": True}})
+    assert repr(name) not in capsys.readouterr().err
+    predict(run, emptied)
+    assert repr(name) in capsys.readouterr().err
+
+
 def test_a_recalibration_counts_only_for_its_model(run: collegium.Run) -> None:
     validation = validate(run)
     assert run.recalibrate(make_table(200, seed=1))
