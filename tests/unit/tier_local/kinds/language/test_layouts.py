@@ -152,7 +152,9 @@ def test_the_good_part_of_preference_data_can_be_learnt(tmp_path: Path) -> None:
     ("row", "name", "other"),
     [(RATED, "score", 5), (RATED, "pain_score", 1), ({"text": "Why?", "label": "So."}, "rating", 1)],
 )
-def test_a_score_that_ranks_no_completion_is_accepted(tmp_path: Path, row: Any, name: str, other: int) -> None:
+def test_a_score_that_ranks_no_completion_is_accepted(
+    tmp_path: Path, row: Any, name: str, other: int
+) -> None:
     assert convert_row(tmp_path, row | {name: 5}, CHAT, beside=row | {name: other}) == {"messages": MESSAGES}
 
 
