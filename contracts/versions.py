@@ -13,7 +13,7 @@ from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 
 Version = Annotated[
-    str, Field(pattern=r"^[0-9]{1,9}\.[0-9]{1,9}(\.[0-9A-Za-z.+]{1,30})?$", examples=["0.1.0+node.1"])
+    str, Field(pattern=r"^[0-9]{1,9}\.[0-9]{1,9}(\.[0-9A-Za-z.+]{1,30})?$", examples=["0.2.0+node.1"])
 ]
 """A release. To another party, it is reported with the format of their messages after a plus sign."""
 

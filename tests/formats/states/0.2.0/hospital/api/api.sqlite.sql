@@ -1,0 +1,62 @@
+BEGIN TRANSACTION;
+CREATE TABLE api_tokens (
+	scope VARCHAR NOT NULL, 
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	secret_hash VARCHAR(64) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	expires_unix_s BIGINT NOT NULL, 
+	issuers JSON NOT NULL, 
+	UNIQUE (secret_hash)
+);
+CREATE TABLE audit_details (
+	digest VARCHAR(66) NOT NULL, 
+	text TEXT NOT NULL, 
+	PRIMARY KEY (digest)
+);
+CREATE TABLE audit_log (
+	number BIGINT NOT NULL, 
+	time_unix_s BIGINT NOT NULL, 
+	principal VARCHAR(200) NOT NULL, 
+	role VARCHAR(200) NOT NULL, 
+	operation VARCHAR(200) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	outcome VARCHAR(10) NOT NULL, 
+	reason VARCHAR(200), 
+	correlation_id VARCHAR(200) NOT NULL, 
+	body_digest VARCHAR(66), 
+	previous_hash VARCHAR(66) NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	PRIMARY KEY (number), 
+	UNIQUE (previous_hash)
+);
+INSERT INTO "audit_log" VALUES(1,1798814071,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'946c59c72b314467844653380f028a2f',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x03c7d1830db01a069d27e37223a74d476f9bdd30935c981587a1e7a286b864d2');
+INSERT INTO "audit_log" VALUES(2,1798814074,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'d3ce5964c41e42638ed75ade4197c089',NULL,'0x03c7d1830db01a069d27e37223a74d476f9bdd30935c981587a1e7a286b864d2','0xa5b2ab5952a7d322af4b2c8891228b057bbbaf611655b3669b0a88c31fae5acc');
+CREATE TABLE audit_refusals (
+	kind VARCHAR(64) NOT NULL, 
+	principal VARCHAR(200) NOT NULL, 
+	entry JSON NOT NULL, 
+	more BIGINT NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (kind)
+);
+CREATE TABLE jobs (
+	id INTEGER NOT NULL, 
+	job TEXT NOT NULL, 
+	PRIMARY KEY (id)
+);
+CREATE TABLE sent_notices (
+	digest VARCHAR(66) NOT NULL, 
+	day BIGINT NOT NULL, 
+	PRIMARY KEY (digest)
+);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+DELETE FROM "sqlite_sequence";
+COMMIT;
+PRAGMA user_version = 0;

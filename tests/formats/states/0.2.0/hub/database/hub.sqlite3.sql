@@ -1,0 +1,511 @@
+BEGIN TRANSACTION;
+CREATE TABLE absence_notes (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	phase BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	reason VARCHAR(40) NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (task, round, phase, node)
+);
+CREATE TABLE alembic_version (
+	version_num VARCHAR(32) NOT NULL, 
+	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
+);
+INSERT INTO "alembic_version" VALUES('0113');
+CREATE TABLE alerts (
+	subject TEXT NOT NULL, 
+	message TEXT NOT NULL, 
+	PRIMARY KEY (subject)
+);
+CREATE TABLE api_tokens (
+	created_unix_s BIGINT NOT NULL, 
+	issued_by VARCHAR(100) NOT NULL, 
+	signer VARCHAR(42), 
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	secret_hash VARCHAR(64) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	role VARCHAR(20) NOT NULL, 
+	node VARCHAR(42), 
+	operations JSON, 
+	expires_unix_s BIGINT NOT NULL, 
+	issuers JSON NOT NULL, 
+	UNIQUE (secret_hash)
+);
+INSERT INTO "api_tokens" VALUES(1798814028,'the hub',NULL,1,'979fd0dcbd4d1cd329de41582be738c539849b308ef326225d4b2e7b4e42d590','first admin','admin',NULL,NULL,1806590028,'[]');
+INSERT INTO "api_tokens" VALUES(1798814028,'the hub',NULL,2,'9baf969d387831fcfd5f92332f6a3d225184b44a58512582d9f5b39fbcfa55ed','first auditor','auditor',NULL,NULL,1806590028,'[]');
+INSERT INTO "api_tokens" VALUES(1798814028,'the hub',NULL,3,'9eb0932b1876133a9132b76a519da6868058d0014e275d756d4f341a65cbe98d','coordinator','coordinator',NULL,NULL,1806590028,'[]');
+CREATE TABLE audit_check (
+	begun_unix_s BIGINT NOT NULL, 
+	checked_rows BIGINT NOT NULL, 
+	is_check_complete BOOLEAN NOT NULL, 
+	lost_rows BIGINT NOT NULL, 
+	checked_unix_s BIGINT, 
+	fault VARCHAR(10), 
+	fault_row BIGINT, 
+	known_row BIGINT NOT NULL, 
+	known_hash VARCHAR(66), 
+	PRIMARY KEY (begun_unix_s)
+);
+CREATE TABLE audit_epochs (
+	first_row BIGINT NOT NULL, 
+	last_row BIGINT NOT NULL, 
+	root VARCHAR(66) NOT NULL, 
+	closed_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (first_row)
+);
+CREATE TABLE audit_log (
+	number BIGINT NOT NULL, 
+	time_unix_s BIGINT NOT NULL, 
+	principal VARCHAR(200) NOT NULL, 
+	role VARCHAR(200) NOT NULL, 
+	operation VARCHAR(200) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	outcome VARCHAR(10) NOT NULL, 
+	reason VARCHAR(200), 
+	correlation_id VARCHAR(200) NOT NULL, 
+	body_digest VARCHAR(66), 
+	previous_hash VARCHAR(66) NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	PRIMARY KEY (number), 
+	UNIQUE (previous_hash)
+);
+INSERT INTO "audit_log" VALUES(1,1798814028,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'416375a2f58f40cba14e1b5bf7e3a8d1',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xecc77ad7e8eb98b114f1e773847a2e25514e25aa69be3703397459705ea5d295');
+INSERT INTO "audit_log" VALUES(2,1798814028,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'0587207f81fd418d8c6504a4114fe1f2',NULL,'0xecc77ad7e8eb98b114f1e773847a2e25514e25aa69be3703397459705ea5d295','0x1a269f1cf93433b6900b88ae1f67591f3c49fe1846be84927cd1f4d92627faa2');
+INSERT INTO "audit_log" VALUES(3,1798814028,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'1bfdaf4f0a1f499db292e3d0209454f4',NULL,'0x1a269f1cf93433b6900b88ae1f67591f3c49fe1846be84927cd1f4d92627faa2','0x3ff44ecbe463f57845c6bf6761015eed5f195eb90baafe563e0cddb65dcb1e05');
+INSERT INTO "audit_log" VALUES(4,1798814028,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'9a532852084346dea09c3f40bc346d88',NULL,'0x3ff44ecbe463f57845c6bf6761015eed5f195eb90baafe563e0cddb65dcb1e05','0xe99e896e767696768437548ab9435e9b2b50d9d7bb3a2f8ca6affc9153c6b663');
+INSERT INTO "audit_log" VALUES(5,1798814029,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'f564913c4f7645ea9414a6e7b01268bd',NULL,'0xe99e896e767696768437548ab9435e9b2b50d9d7bb3a2f8ca6affc9153c6b663','0x9c9d409eba7c907e532782d4f4568a949157cb88765caf1c1383070b49cbb19d');
+CREATE TABLE audit_refusals (
+	kind VARCHAR(64) NOT NULL, 
+	principal VARCHAR(200) NOT NULL, 
+	entry JSON NOT NULL, 
+	more BIGINT NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (kind)
+);
+CREATE TABLE chain_blocks (
+	number BIGINT NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	PRIMARY KEY (number)
+);
+INSERT INTO "chain_blocks" VALUES(1,'0xece596fffb7ea2a5ce5b050ff2cfaf42da6335cc65914a178a10e8719e5f4893');
+INSERT INTO "chain_blocks" VALUES(2,'0x48f685636195eb647dc13c69600a2faad748694f822bd29a4a90b907b0e2aaac');
+INSERT INTO "chain_blocks" VALUES(3,'0x65b4db158a65e32b74c0485086f7823447199842829055b1b3d68b647138ca16');
+INSERT INTO "chain_blocks" VALUES(4,'0xbeaeb192459600dd1d7eb679e2b924490a0bb586d6751539066262fdeb78230c');
+INSERT INTO "chain_blocks" VALUES(5,'0xed774dfabdffefb580147e88466535a2bb5a2e379dae8029676c8183374ca8e5');
+INSERT INTO "chain_blocks" VALUES(6,'0x4ec76e84115ae3dd6fa623ff339a706a8a7c98356ff5a979939856354399101e');
+INSERT INTO "chain_blocks" VALUES(7,'0x321e6f101faf9e11ad16672761ee86ed13ca42e6eeb3fad3cf1a597c39cc5942');
+INSERT INTO "chain_blocks" VALUES(8,'0x4830490c391e306eb20a16d707dff8c4e6802120f2a281751ad70cbf8512cff7');
+CREATE TABLE chain_cursor (
+	id BIGINT NOT NULL, 
+	number BIGINT NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	parent_hash VARCHAR(66) NOT NULL, 
+	timestamp_unix_s BIGINT NOT NULL, 
+	final_number BIGINT NOT NULL, 
+	PRIMARY KEY (id)
+);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x4830490c391e306eb20a16d707dff8c4e6802120f2a281751ad70cbf8512cff7','0x321e6f101faf9e11ad16672761ee86ed13ca42e6eeb3fad3cf1a597c39cc5942',1798814029,8);
+CREATE TABLE chain_documents (
+	kind VARCHAR(20) NOT NULL, 
+	"key" VARCHAR(100) NOT NULL, 
+	block BIGINT NOT NULL, 
+	replaced_block BIGINT, 
+	body TEXT NOT NULL, 
+	PRIMARY KEY (kind, "key", block)
+);
+INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0xDc29953685c59E93552Ebe302Ca67030b2bC2074"}');
+CREATE TABLE chain_labels (
+	label VARCHAR(20) NOT NULL, 
+	value VARCHAR(100) NOT NULL, 
+	kind VARCHAR(20) NOT NULL, 
+	"key" VARCHAR(100) NOT NULL, 
+	block BIGINT NOT NULL, 
+	PRIMARY KEY (label, value, kind, "key")
+);
+CREATE TABLE challenge_key (
+	"key" VARCHAR(64) NOT NULL, 
+	PRIMARY KEY ("key")
+);
+CREATE TABLE comments (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	kind VARCHAR(10) NOT NULL, 
+	text VARCHAR(500) NOT NULL, 
+	author VARCHAR(100) NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (task, round, node, kind)
+);
+CREATE TABLE contacts (
+	node VARCHAR(42) NOT NULL, 
+	last_contact_unix_s BIGINT NOT NULL, 
+	certificate_expires_unix_s BIGINT, 
+	jobs JSON NOT NULL, 
+	version VARCHAR(50), 
+	PRIMARY KEY (node)
+);
+CREATE TABLE daily_usage (
+	account VARCHAR(250) NOT NULL, 
+	day BIGINT NOT NULL, 
+	changes BIGINT NOT NULL, 
+	stored_bytes BIGINT NOT NULL, 
+	PRIMARY KEY (account)
+);
+CREATE TABLE enrolment_invites (
+	id INTEGER NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	network VARCHAR(100) NOT NULL, 
+	group_number BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	expires_unix_s BIGINT NOT NULL, 
+	enrolment BIGINT, 
+	issuers JSON NOT NULL, 
+	PRIMARY KEY (id), 
+	UNIQUE (digest), 
+	UNIQUE (enrolment), 
+	FOREIGN KEY(enrolment) REFERENCES enrolments (id)
+);
+CREATE TABLE enrolments (
+	id INTEGER NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	group_number BIGINT NOT NULL, 
+	statement JSON NOT NULL, 
+	signature TEXT NOT NULL, 
+	status VARCHAR(10) NOT NULL, 
+	received_unix_s BIGINT NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	reason VARCHAR(500), 
+	PRIMARY KEY (id)
+);
+CREATE TABLE evaluations (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	records BIGINT NOT NULL, 
+	correct BIGINT, 
+	loss_nats FLOAT NOT NULL, 
+	test_set_digest VARCHAR(66), 
+	strata JSON NOT NULL, 
+	metrics JSON DEFAULT '[]' NOT NULL, 
+	PRIMARY KEY (task, round, name)
+);
+CREATE TABLE event_stream (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	created_unix_s BIGINT NOT NULL, 
+	kind VARCHAR(40) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	facts JSON NOT NULL
+);
+INSERT INTO "event_stream" VALUES(1,1798814029,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798814029,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xDc29953685c59E93552Ebe302Ca67030b2bC2074"}');
+CREATE TABLE flower_runs (
+	id INTEGER NOT NULL, 
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	run_id VARCHAR(40), 
+	status VARCHAR(12) NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	error VARCHAR(500), 
+	PRIMARY KEY (id)
+);
+CREATE TABLE governance_actions (
+	id INTEGER NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	topic VARCHAR(200) NOT NULL, 
+	file JSON NOT NULL, 
+	signatures BIGINT NOT NULL, 
+	expiry_unix_s BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (id), 
+	UNIQUE (digest)
+);
+CREATE TABLE grants (
+	task BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	round BIGINT NOT NULL, 
+	token BIGINT NOT NULL, 
+	max_bytes BIGINT NOT NULL, 
+	files JSON NOT NULL, 
+	PRIMARY KEY (task, node)
+);
+CREATE TABLE idempotency_keys (
+	scope VARCHAR(64) NOT NULL, 
+	claim VARCHAR(32) NOT NULL, 
+	account VARCHAR(250) NOT NULL, 
+	fingerprint VARCHAR(64) NOT NULL, 
+	claimed_unix_s BIGINT NOT NULL, 
+	status BIGINT, 
+	headers JSON NOT NULL, 
+	body BLOB, 
+	PRIMARY KEY (scope)
+);
+CREATE TABLE names (
+	subject VARCHAR(66) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	PRIMARY KEY (subject)
+);
+CREATE TABLE outbox (
+	id INTEGER NOT NULL, 
+	"key" VARCHAR(200) NOT NULL, 
+	kind VARCHAR(20) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	payload JSON NOT NULL, 
+	status VARCHAR(10) NOT NULL, 
+	attempts BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	sender VARCHAR(42), 
+	nonce BIGINT, 
+	position BIGINT, 
+	transaction_hash VARCHAR(66), 
+	gas_used BIGINT NOT NULL, 
+	block_number BIGINT, 
+	block_hash VARCHAR(66), 
+	is_final BOOLEAN NOT NULL, 
+	error VARCHAR(500), 
+	correlation_id VARCHAR(64), 
+	is_charged BOOLEAN NOT NULL, 
+	PRIMARY KEY (id), 
+	CONSTRAINT uq_outbox_key UNIQUE ("key"), 
+	CONSTRAINT uq_outbox_slot UNIQUE (sender, nonce, position)
+);
+CREATE TABLE passkeys (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	user INTEGER NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	credential BLOB NOT NULL, 
+	public_key BLOB NOT NULL, 
+	sign_count BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	used_unix_s BIGINT, 
+	issuers JSON NOT NULL, 
+	FOREIGN KEY(user) REFERENCES users (id) ON DELETE CASCADE, 
+	UNIQUE (credential)
+);
+CREATE TABLE policies (
+	node VARCHAR(42) NOT NULL, 
+	version BIGINT NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	canonical TEXT NOT NULL, 
+	reported_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (node, version)
+);
+CREATE TABLE round_aggregates (
+	"key" VARCHAR(100) NOT NULL, 
+	inputs_digest VARCHAR(66) NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	is_announced BOOLEAN NOT NULL, 
+	PRIMARY KEY ("key")
+);
+CREATE TABLE round_traffic (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	tier VARCHAR(10) NOT NULL, 
+	activity VARCHAR(10) NOT NULL, 
+	sent_bytes BIGINT NOT NULL, 
+	received_bytes BIGINT NOT NULL, 
+	PRIMARY KEY (task, round, node, tier, activity)
+);
+CREATE TABLE rpc_endpoint_health (
+	position BIGINT NOT NULL, 
+	name VARCHAR(40) NOT NULL, 
+	head BIGINT, 
+	checked_unix_s BIGINT NOT NULL, 
+	fault VARCHAR(300), 
+	is_disputed BOOLEAN NOT NULL, 
+	PRIMARY KEY (position)
+);
+CREATE TABLE sent_notices (
+	digest VARCHAR(66) NOT NULL, 
+	day BIGINT NOT NULL, 
+	PRIMARY KEY (digest)
+);
+CREATE TABLE sessions (
+	kind VARCHAR(10) NOT NULL, 
+	token INTEGER, 
+	opened_unix_s BIGINT NOT NULL, 
+	user INTEGER, 
+	passkey BIGINT, 
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	secret_hash VARCHAR(64) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	role VARCHAR(20) NOT NULL, 
+	node VARCHAR(42), 
+	operations JSON, 
+	expires_unix_s BIGINT NOT NULL, 
+	issuers JSON NOT NULL, 
+	FOREIGN KEY(token) REFERENCES api_tokens (id) ON DELETE CASCADE, 
+	FOREIGN KEY(user) REFERENCES users (id) ON DELETE CASCADE, 
+	UNIQUE (secret_hash)
+);
+CREATE TABLE sites (
+	node VARCHAR(42) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	problem VARCHAR(20), 
+	since_unix_s BIGINT NOT NULL, 
+	certificate_expires_unix_s BIGINT, 
+	summary TEXT, 
+	summary_unix_s BIGINT, 
+	version VARCHAR(50), 
+	PRIMARY KEY (node, name)
+);
+CREATE TABLE spec_metadata (
+	spec_digest VARCHAR(66) NOT NULL, 
+	purpose TEXT, 
+	requested_nodes JSON NOT NULL, 
+	source_digest VARCHAR(66), 
+	task_template JSON, 
+	plugin_digest VARCHAR(66), 
+	PRIMARY KEY (spec_digest)
+);
+CREATE TABLE task_reports (
+	spec_digest VARCHAR(66) NOT NULL, 
+	task BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	decided_unix_s BIGINT NOT NULL, 
+	report JSON NOT NULL, 
+	PRIMARY KEY (spec_digest, task, node)
+);
+CREATE TABLE task_waits (
+	task BIGINT NOT NULL, 
+	party VARCHAR(10) NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	cause VARCHAR(40) NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	is_announced BOOLEAN NOT NULL, 
+	PRIMARY KEY (task, party, node, cause)
+);
+CREATE TABLE template_statistics (
+	spec_digest VARCHAR(66) NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	reported_unix_s BIGINT NOT NULL, 
+	statistics JSON NOT NULL, 
+	PRIMARY KEY (spec_digest, node)
+);
+CREATE TABLE transactions (
+	id INTEGER NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	sender VARCHAR(42) NOT NULL, 
+	nonce BIGINT NOT NULL, 
+	raw BLOB NOT NULL, 
+	max_wei VARCHAR(78) NOT NULL, 
+	tip_wei VARCHAR(78) NOT NULL, 
+	signed_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (id), 
+	CONSTRAINT uq_transactions_hash UNIQUE (hash)
+);
+CREATE TABLE users (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	sign_in_method VARCHAR(10) NOT NULL, 
+	subject VARCHAR(255) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	role VARCHAR(20) NOT NULL, 
+	node VARCHAR(42), 
+	seen_unix_s BIGINT, 
+	CONSTRAINT uq_users UNIQUE (sign_in_method, subject)
+);
+CREATE TABLE validation_reports (
+	task BIGINT NOT NULL, 
+	model_digest VARCHAR(66) NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	report_digest VARCHAR(66) NOT NULL, 
+	report TEXT NOT NULL, 
+	PRIMARY KEY (task, model_digest, node)
+);
+CREATE TABLE validations (
+	task BIGINT NOT NULL, 
+	model_digest VARCHAR(66) NOT NULL, 
+	report_digests JSON NOT NULL, 
+	summary JSON NOT NULL, 
+	result TEXT NOT NULL, 
+	PRIMARY KEY (task, model_digest)
+);
+CREATE TABLE webhook_deliveries (
+	id INTEGER NOT NULL, 
+	subscription BIGINT NOT NULL, 
+	event BIGINT NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	next_unix_s BIGINT NOT NULL, 
+	status VARCHAR(10) NOT NULL, 
+	attempts BIGINT NOT NULL, 
+	response_status BIGINT, 
+	error VARCHAR(300), 
+	PRIMARY KEY (id), 
+	CONSTRAINT uq_webhook_deliveries_event UNIQUE (subscription, event), 
+	FOREIGN KEY(subscription) REFERENCES webhooks (id) ON DELETE CASCADE
+);
+CREATE TABLE webhooks (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	url VARCHAR(2000) NOT NULL, 
+	kinds JSON NOT NULL, 
+	salt BLOB NOT NULL, 
+	after_event BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	node VARCHAR(42), 
+	signer VARCHAR(42), 
+	issuers JSON NOT NULL
+);
+CREATE TABLE withdrawals (
+	id INTEGER NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	task BIGINT NOT NULL, 
+	first_round BIGINT NOT NULL, 
+	records BIGINT NOT NULL, 
+	reported_unix_s BIGINT NOT NULL, 
+	remedy VARCHAR(20), 
+	next_task BIGINT, 
+	reason TEXT, 
+	remedied_unix_s BIGINT, 
+	PRIMARY KEY (id)
+);
+CREATE TABLE worker_lease (
+	id BIGINT NOT NULL, 
+	holder VARCHAR(100) NOT NULL, 
+	fence BIGINT NOT NULL, 
+	expires_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (id)
+);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_grants_token ON grants (token);
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
+CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
+CREATE INDEX ix_event_stream_round ON event_stream (task, round);
+CREATE INDEX ix_enrolments_node ON enrolments (node);
+CREATE INDEX ix_withdrawals_node ON withdrawals (node);
+CREATE INDEX ix_evaluations_digest ON evaluations (digest);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
+CREATE INDEX ix_sessions_token ON sessions (token);
+CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_passkeys_user ON passkeys (user);
+CREATE INDEX ix_webhook_deliveries_due ON webhook_deliveries (status, next_unix_s);
+DELETE FROM "sqlite_sequence";
+INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
+INSERT INTO "sqlite_sequence" VALUES('event_stream',2);
+COMMIT;
+PRAGMA user_version = 0;
