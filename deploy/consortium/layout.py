@@ -6,8 +6,8 @@ from pathlib import Path
 from collegium.cli.output import CommandError
 from collegium.system.files import atomic_write
 
-ANVIL = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
-"""The local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
+_FOUNDRY = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / "@foundry-rs"
+"""Has the local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
 MIN_PHASE_S = 10
 """The shortest phase that the local chain's contracts allow."""
 
@@ -101,14 +101,16 @@ class RunLayout:
             folder.mkdir(mode=0o700, exist_ok=True)
 
 
-def require_anvil() -> None:
-    """Raise ``CommandError`` unless the local chain is installed."""
-    if not ANVIL.exists():
+def require_anvil() -> Path:
+    """Return the local chain's executable, or raise ``CommandError`` if it is not installed."""
+    # Not npm's launcher, which would keep a Node process running beside it.
+    if (found := next(_FOUNDRY.glob("anvil-*/bin/anvil"), None)) is None:
         raise CommandError(
-            f"the local chain Anvil is not at {ANVIL}. It is installed only in a source checkout: clone the "
-            "repository and run `make demo` there",
+            f"the local chain Anvil is not in {_FOUNDRY}. It is installed only in a source checkout: clone "
+            "the repository and run `make demo` there",
             code="no_anvil",
         )
+    return found
 
 
 def write_json(path: Path, value: object) -> None:

@@ -14,7 +14,7 @@ from tier_local.plugins.trainers import TrainerProcess
 from tier_local.privacy.keys import SessionKey
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.gpu_queue import GpuLease
-from tier_local.site.idle import IdleTimer, return_freed_memory
+from tier_local.site.idle import IdleTimer, return_freed_memory, trim_heap
 from tier_local.site.permit import Permit
 from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.site.policy.schema import ResourceLimits
@@ -78,6 +78,9 @@ class SiteCache:
                     with restore_memory_limit():
                         yield
                 finally:
+                    if self.kind is not None and not self.is_mid_round:
+                        # The activations' pages would otherwise stay for as long as the model does.
+                        trim_heap()
                     self._start_timer(site)
         finally:
             if self._is_closed:

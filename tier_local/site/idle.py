@@ -93,6 +93,11 @@ def return_freed_memory() -> None:
         # cuBLAS's workspaces pin the allocator's segments, and have no public interface.
         sys.modules["torch"]._C._cuda_clearCublasWorkspaces()
         cuda.empty_cache()
+    trim_heap()
+
+
+def trim_heap() -> None:
+    """Hand the C heap's free pages back to the system, which is much cheaper than `return_freed_memory`."""
     if (malloc_trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
         malloc_trim(0)
 

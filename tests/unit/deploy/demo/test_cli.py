@@ -70,7 +70,7 @@ def test_a_folder_without_a_finished_run_is_not_reopened_or_emptied(tmp_path: Pa
 
 
 def test_without_anvil_the_demo_points_to_a_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("deploy.consortium.layout.ANVIL", tmp_path / "anvil")
+    monkeypatch.setattr("deploy.consortium.layout._FOUNDRY", tmp_path)
     result = CliRunner().invoke(cli.app, ["--out", str(tmp_path / "run")])
     assert (result.exit_code, result.stdout) == (ExitCode.FAILED, "")
     assert "make demo" in result.stderr
