@@ -13,12 +13,19 @@ Output: ``test.jsonl`` and ``NETWORK/hospital-N/{train,heldout}.jsonl``, with li
 """
 
 import json
+import multiprocessing
+import os
 import random
+import signal
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import cache
 from itertools import cycle, islice
 from pathlib import Path
+
+from collegium.system.processes import die_with_parent
 
 PUBLIC_TEXTS_FILE = "public.txt"
 """The descriptions that are in no split, without their labels."""
@@ -108,9 +115,16 @@ def _draw_network_records(
     return _take(pools, _even_counts(own, specialty) + _even_counts(records - own, others))
 
 
-def list_codes() -> dict[str, list[Code]]:
+@cache
+def list_codes() -> Mapping[str, Sequence[Code]]:
     """Return the leaf codes that have a short and unique description, by letter."""
-    # Imported here because the import parses the whole classification.
+    # In a child process, because the package keeps the whole classification in memory (150 MB).
+    context = multiprocessing.get_context("fork")
+    with ProcessPoolExecutor(1, context, die_with_parent, (os.getpid(), signal.SIGKILL)) as child:
+        return child.submit(_read_codes).result()
+
+
+def _read_codes() -> dict[str, list[Code]]:
     import simple_icd_10_cm as icd
 
     codes = [
