@@ -49,10 +49,10 @@ def client(home: Path) -> TestClient:
 def test_decisions_about_a_task_reach_the_policy(client: TestClient, home: Path) -> None:
     assert client.get(TASK).json()["state"] == "offered"
     refusal = f"{TASK}/refusal"
-    for decision, status in ((refusal, "refused"), (APPROVAL, "approved"), (refusal, "refused")):
+    for decision, status in ((refusal, "refused"), (APPROVAL, "ready"), (refusal, "refused")):
         client.put(decision).raise_for_status()
         assert [each["state"] for each in client.get("/v1/tasks").json()["items"]] == [status]
-        assert read_policy(home / "policy/policy.json").approves(SPEC.digest) == (status == "approved")
+        assert read_policy(home / "policy/policy.json").approves(SPEC.digest) == (status == "ready")
     assert client.post(f"{TASK}/base-model").json()["code"] == "not_approved"
     assert client.put(f"/v1/tasks/0x{'0' * 64}/approval").status_code == 404
 
@@ -84,7 +84,7 @@ def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClien
     assert client.put(url, json=stale).json()["code"] == "wrong_disclosure"
     assert client.put(approval).json()["code"] == "privacy_required"
     assert client.put(url, json=read_disclosure()).json()["is_waived"]
-    assert client.put(approval).json()["state"] == "approved"
+    assert client.put(approval).json()["state"] == "ready"
     assert client.delete(url).status_code == 204
     assert not client.get("/v1/datasets").json()["items"][0]["privacy_waived"]
 
@@ -112,7 +112,8 @@ def test_stale_policy_change_cannot_undo_a_refusal(client: TestClient) -> None:
     for read, status in ((stale, 412), (client.get("/v1/policy"), 200)):
         changes, headers = read.json() | {"min_records": 9}, {"If-Match": read.headers["ETag"]}
         assert client.patch("/v1/policy", json=changes, headers=headers).status_code == status
-    assert client.get("/v1/policy").json() == stale.json() | {"min_records": 9, "grants": {}}
+    refused = {"grants": {}, "refusals": [SPEC.digest]}
+    assert client.get("/v1/policy").json() == stale.json() | refused | {"min_records": 9}
 
 
 @pytest.mark.parametrize(
