@@ -62,7 +62,7 @@ def test_index_lists_every_contract_with_its_constructor_arguments(
     index, deployment = json.loads((written / "contracts.json").read_text()), history.driver.deployment
     assert {name: entry["address"] for name, entry in index.items()} == deployment.committed_contracts
     assert index["Rounds"]["libraries"] == {"Settlement": deployment.settlement}
-    solc = json.loads((explorer.PROJECT / "package.json").read_text())["dependencies"]["solc"]
+    solc = json.loads((explorer.PROJECT / "package.json").read_text())["devDependencies"]["solc"]
     assert index["Rounds"]["compiler"].startswith(f"v{solc}+commit.")
     # The history replaced a member later.
     members, _ = decode(["address[]", "uint8"], bytes.fromhex(index["Council"]["constructor_arguments"]))
