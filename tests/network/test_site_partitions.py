@@ -23,7 +23,6 @@ pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(600)]
 NETWORK = "network"
 STEPS = 300
 """Enough steps that training is still running when the host is cut off."""
-REPLY_TIMEOUT_S = 60
 DEADLINE_S = 200.0
 
 
@@ -36,10 +35,8 @@ class SplitNetwork:
     folder: Path
 
     def begin_round(self, name: str) -> "Round":
-        """Start a round that needs one hospital, and waits a limited time for the other."""
-        network = self.federation.network_file(
-            f"{name}.json", min_sites=1, reply_timeout_seconds=REPLY_TIMEOUT_S
-        )
+        """Start a round that needs one hospital. The server must notice by itself that the other is gone."""
+        network = self.federation.network_file(f"{name}.json", min_sites=1)
         out = self.folder / name
         arguments = self.federation.world.job("train", out, "--purpose", name)
         arguments[arguments.index("--network") + 1] = str(network)
