@@ -22,6 +22,9 @@ JobKind = Literal[GrantedUse, "validate", "deliver"]
 OtherDestination = Literal["flock", "site_report"]
 """`flock` is a FLock task's other participants. A `site_report` names the hospital in a validation."""
 Destination = Literal["consortium", "flock"]
+CANCEL_FILE = "cancel"
+"""The node creates this file in a running job's output folder once it no longer needs the result."""
+
 JobFiles = Mapping[str, Path]
 """The local path of each of a job's `input_digests`."""
 

@@ -72,7 +72,8 @@ class InnerBackend(Protocol):
     """An implementation of the inner tier. The node constructs it with the path of ``node.toml``.
 
     Every method but ``preload`` may run in a new child process, so it cannot keep state in memory. It reports
-    a failure by raising ``InnerJobError`` or one of its subclasses.
+    a failure by raising ``InnerJobError`` or one of its subclasses. A job should stop once ``CANCEL_FILE``
+    appears in its ``out``.
     """
 
     def preload(self) -> None:

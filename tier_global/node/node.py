@@ -10,8 +10,9 @@ See ``rounds.checks`` for the validation, ``inner`` for the jobs, ``rounds.scori
 
 import logging
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,7 +24,7 @@ from collegium.client.errors import HubError
 from collegium.system.clock import Clock
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
-from contracts.job import PARENT, Job, JobFiles, JobKind
+from contracts.job import CANCEL_FILE, PARENT, Job, JobFiles, JobKind
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Attestation, Opening, Reveal
 from contracts.protocol.views import RoundView
@@ -67,6 +68,9 @@ from tier_global.rounds.scoring import (
 )
 from tier_global.rounds.stages import Stage
 from tier_global.signer.signing import Signer
+
+PHASE_POLL_S = 10.0
+"""Interval at which a node checks that the phase of its running job has not ended."""
 
 log = logging.getLogger("collegium.node")
 
@@ -260,6 +264,26 @@ class Node:
         )
         return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}
 
+    @contextmanager
+    def _cancel_after_phase(self, work: _StageContext, out: Path) -> Iterator[None]:
+        """Cancel the job in the block if the round goes on without it, so that it delays no later one."""
+        done = threading.Event()
+
+        def watch() -> None:
+            while not done.wait(PHASE_POLL_S):
+                with suppress(ChainUnavailableError, OSError):
+                    if self.chain.round(work.request.task, work.request.round).phase > work.view.phase:
+                        (out / CANCEL_FILE).touch()
+
+        watcher = threading.Thread(target=watch, daemon=True)
+        watcher.start()
+        try:
+            yield
+        finally:
+            done.set()
+            # The next job's fork must not inherit a lock that the thread holds.
+            watcher.join()
+
     # Identification
 
     def _identify(self, request: IdentifyRequest) -> IdentifyReply:
@@ -288,7 +312,7 @@ class Node:
 
     def _run_training(self, work: _StageContext) -> StoredProposal:
         started_unix_s = self.clock.now_unix_s()
-        with work.folder.work_folder(Stage.TRAIN) as out:
+        with work.folder.work_folder(Stage.TRAIN) as out, self._cancel_after_phase(work, out):
             trained = self.inner.train(*self._build_job(work, "train", {}), out)
         self._count(work.request, "inner", trained.traffic)
         try:
@@ -360,7 +384,7 @@ class Node:
         job, files = self._build_job(
             work, "evaluate", {each.name: each.recipe or each.digest for each in others}
         )
-        with work.folder.work_folder(work.stage) as scratch:
+        with work.folder.work_folder(work.stage) as scratch, self._cancel_after_phase(work, scratch / "out"):
             result = self.inner.evaluate(job, files, scratch / "out")
         self._count(work.request, "inner", result.traffic)
         parent = Candidate(PARENT, work.parent.digest)

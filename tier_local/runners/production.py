@@ -18,7 +18,7 @@ from collegium.system.retry import call_with_retry
 from contracts.adapter.manifest import Buffer
 from contracts.buffers import split_buffer
 from contracts.digests import sha256_digest
-from contracts.job import Job
+from contracts.job import CANCEL_FILE, Job
 from tier_local.errors import (
     DeadlineExceededError,
     InvalidInputError,
@@ -54,7 +54,7 @@ def run_deployed(
 
     Raises:
         InvalidInputError: The network has no `admin_kit`.
-        DeadlineExceededError: The deadline passed; the job is aborted.
+        DeadlineExceededError: The deadline passed, or `CANCEL_FILE` appeared in `out`; the job is aborted.
         JobFailedError: The server is unreachable, rejects the job, or cannot start it.
     """
     idle_timeout_s = network.standing_job_timeout_seconds
@@ -62,11 +62,17 @@ def run_deployed(
     key = _derive_key(job, network.build_roster(job.deadline_unix_s))
 
     def run() -> tuple[Outcome, memoryview | None]:
+        _check_cancelled(out)
         with connect(network, job.deadline_unix_s) as (session, dispatcher):
             roster = _select_sites(network, job).build_roster(job.deadline_unix_s)
             return _RemoteJob(job, roster, inputs, out, idle_timeout_s, key, session, dispatcher).run()
 
     return call_with_retry(run, ServerUnavailableError, job.deadline_unix_s - time.time())
+
+
+def _check_cancelled(out: Path) -> None:
+    if (out / CANCEL_FILE).exists():
+        raise DeadlineExceededError("the round's phase has ended without this job")
 
 
 def _select_sites(network: Network, job: Job) -> Network:
@@ -148,6 +154,7 @@ class _RemoteJob:
             self._write_progress(status)
             try:
                 check_deadline(self.job.deadline_unix_s)
+                _check_cancelled(self.out)
                 if status.state == "starting":
                     self._start_standing_job(status.standing_job)
             except (DeadlineExceededError, JobFailedError):

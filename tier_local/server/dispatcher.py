@@ -23,6 +23,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, StringConstraints, ValidationError
 
 from collegium.system.files import atomic_write
+from contracts.api.status import SiteHeartbeat
 from contracts.job import Job
 from tier_local.errors import JobFailedError
 from tier_local.files import list_newest_first
@@ -200,6 +201,10 @@ class Dispatcher:
         with self._changed:
             if (standing := self._find(key)) is not None:
                 del self._standing[standing.name]
+                if standing.progress is not None:
+                    # An earlier refusal would keep a slow network absent, and have all its jobs cancelled.
+                    sites = [SiteHeartbeat(name=name) for name in standing.latest.roster.sites]
+                    self._board.record_outcome(standing.latest.job.spec.digest, sites)
                 self._store(standing.latest, Outcome.from_error(JobFailedError("the job was cancelled")))
 
     def next_job(self, name: str, timeout_s: float) -> SubmittedJob | Literal["idle", "stop"]:

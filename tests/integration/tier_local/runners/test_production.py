@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,6 +22,7 @@ import pytest
 from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 from safetensors.numpy import load_file
 
+from contracts.job import CANCEL_FILE
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.validation.results import VALIDATION_FILE, Validation
 from deploy.consortium.deployed.ports import reserve_port
@@ -532,6 +534,15 @@ def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path
     assert done.returncode == 4
     assert "the deadline passed" in done.stderr
     with federation.session() as session:
+        wait_until(lambda: not list_active_jobs(session), "all jobs end")
+
+
+def test_a_job_is_aborted_when_the_node_cancels_it(federation: Federation, tmp_path: Path) -> None:
+    with ThreadPoolExecutor(1) as node, federation.session() as session:
+        done = node.submit(run, *arguments(federation, tmp_path, "cancelled"))
+        wait_until(lambda: bool(list_active_jobs(session)), "the job is submitted")
+        (tmp_path / CANCEL_FILE).touch()
+        assert done.result().returncode == 4
         wait_until(lambda: not list_active_jobs(session), "all jobs end")
 
 

@@ -3,13 +3,14 @@
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import collegium
 from collegium.client.errors import HubUnavailableError
 from contracts.digests import sha256_digest
-from contracts.job import Job, JobFiles
+from contracts.job import CANCEL_FILE, Job, JobFiles
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, Standing
@@ -28,6 +29,7 @@ from tests.support.global_sim import (
     SimNode,
     make_adapter,
 )
+from tests.support.waiting import until
 from tier_global.errors import ChainUnavailableError, InnerJobRefusedError, InnerJobTimeoutError
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase
@@ -572,3 +574,19 @@ def test_reorganised_round_is_a_new_request(sim: Sim, monkeypatch: pytest.Monkey
     assert isinstance(after, TrainReply)
     assert after.proposal.context == "0x" + "ee" * 16
     assert after.signature != before.signature
+
+
+def test_a_job_is_cancelled_once_its_phase_has_ended(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    def train(job: Job, files: JobFiles, out: Path) -> TrainingResult:
+        out.mkdir(parents=True, exist_ok=True)
+        with patch.object(sim.chain, "round", wraps=sim.chain.round) as read_round:
+            until(lambda: read_round.call_count > 2)
+        assert not (out / CANCEL_FILE).exists()
+        propose_others(sim, {})
+        until((out / CANCEL_FILE).exists)
+        raise InnerJobTimeoutError("cancelled")
+
+    monkeypatch.setattr("tier_global.node.node.PHASE_POLL_S", 0.01)
+    monkeypatch.setattr(first_proposer(sim).inner, "train", train)
+
+    assert refusal_code(send(sim, train_request())) == "too_late"

@@ -8,6 +8,7 @@ import pytest
 from pydantic import ValidationError, validate_call
 
 from contracts.api.lifecycle import Decision, Offer, Participation
+from contracts.api.status import SiteHeartbeat
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
@@ -201,3 +202,17 @@ def test_a_finished_or_refused_task_holds_no_process(
     assert server.dispatcher.next_job(name, 0) == "idle"
     server.now_unix_s += IDLE_TIMEOUT_S / 2
     assert server.dispatcher.next_job(name, 0) == expected
+
+
+@pytest.mark.parametrize(("has_begun", "obstacle"), [(True, None), (False, "policy_refused")])
+def test_a_retry_that_is_cancelled_at_work_clears_a_refusal(
+    server: Server, has_begun: bool, obstacle: str | None
+) -> None:
+    digest = make_spec(seed=sum(b"task")).digest
+    server.board.report("one", {digest: Participation(decision="ready", since_unix_s=1)})
+    server.board.record_outcome(digest, [SiteHeartbeat(name="one", problem="policy_refused")])
+    name = server.submit("retry")
+    if has_begun:
+        server.dispatcher.report_progress(name, 0, 1)
+    server.dispatcher.cancel("retry")
+    assert server.board.read_reports().sites["one"][digest].obstacle == obstacle
