@@ -27,6 +27,7 @@ from contracts.protocol.events import (
     Event,
     GroupEvent,
     PhaseChanged,
+    PhaseEndedEarly,
     Revoked,
     RoundRequested,
     SignerRotated,
@@ -119,7 +120,7 @@ class Replay:
                 self._require_task().apply_approval(event)
             case RoundRequested():
                 self._request(event)
-            case Drawn() | Tallied() | PhaseChanged():
+            case Drawn() | Tallied() | PhaseChanged() | PhaseEndedEarly():
                 self._require_task().advance(event.round)
             case TaskEnded():
                 self._require_task().expire()

@@ -21,6 +21,7 @@ from contracts.protocol.events import (
     Drawn,
     Opened,
     PhaseChanged,
+    PhaseEndedEarly,
     Proposed,
     Revealed,
     RoundClosed,
@@ -76,6 +77,7 @@ class RoundChecks:
         self._compare = compare
         self._proven: dict[Phase, set[str]] = {phase: set() for phase in _MESSAGES}
         self._has_unproven = False
+        self._ended_early: set[Phase] = set()
         self.depends_on_missing_attestations = False
         """Whether missing or unverified attestations could have changed the round's model."""
         self.view = RoundView(
@@ -230,7 +232,9 @@ class RoundChecks:
             else:
                 self._draw()
             return
-        if not is_late:
+        if isinstance(self._log.peek(), PhaseEndedEarly):
+            self._check_early_end(is_late=is_late)
+        elif not is_late:
             fact = f"the nodes whose {_MESSAGES[view.phase][1]} is missing when the phase ends early"
             self._assert_equal(fact, (), self._awaited())
         if view.phase is Phase.ATTESTING:
@@ -256,6 +260,15 @@ class RoundChecks:
             next_parent_digest: The task's model. It is the round's own parent, unless that was just voided.
         """
         self._close(Phase.ABORTED, (), next_parent_digest)
+
+    def _check_early_end(self, *, is_late: bool) -> None:
+        view = self.view
+        self._log.expect(PhaseEndedEarly(self._task, self._number, view.phase))
+        drawn = view.proposers if view.phase <= Phase.OPENING else view.voters
+        remaining = len(view.seats) - len(drawn) + len(self._submitted(view.phase))
+        self._compare.require("enough seats remain", remaining >= self._terms.min_seats, self._number)
+        self._compare.require("an early end precedes the deadline", not is_late, self._number)
+        self._ended_early.add(view.phase)
 
     def _has_quorum(self) -> bool:
         view, count = self.view, len(self._submitted(self.view.phase))
@@ -378,6 +391,8 @@ class RoundChecks:
 
     def _settle(self, phase: Phase) -> None:
         view, opened = self.view, self._submitted(Phase.OPENING)
+        if view.phase in self._ended_early:
+            self._compare.require("an early end avoids an abort", phase is not Phase.ABORTED, self._number)
         tolerance_micronats = self._terms.tolerance_micronats
         votes = settlement.Votes(view.proposers, view.voters, opened, self._reveals(), tolerance_micronats)
         points = settlement.compute_points(votes) if phase is Phase.FINAL else {}
@@ -390,6 +405,7 @@ class RoundChecks:
             committed=self._submitted(Phase.COMMITTING),
             revealed=self._submitted(Phase.REVEALING),
             tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
+            ended_early=self._ended_early,
         )
         model = view.aggregate_digest if phase is Phase.FINAL else view.parent_digest
         self._close(phase, settlement.build_results(points, faults), model)

@@ -11,7 +11,7 @@ GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "e
 
 
 class CouncilResponse(ResponseModel):
-    """The council. A governance action needs `threshold` signatures; the `helper` may request rounds."""
+    """The council. A governance action needs `threshold` signatures; the `helper` drives the rounds."""
 
     members: tuple[AddressText, ...]
     threshold: int

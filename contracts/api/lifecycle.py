@@ -2,7 +2,7 @@
 
 A hospital reports its `Participation` to its node, which reports a `NetworkTask` to the hub. The rounds and
 the task's end are facts of the chain, which every party adds with `derive_state`. Reports hold only codes,
-names and times, and are for display: no party trusts them.
+names and times, and permit nothing. They only decide whether others wait for their sender.
 """
 
 from typing import Annotated, Literal

@@ -14,6 +14,7 @@ class AbsenceReason(StrEnum):
     NO_REPLY = "no_reply"
     NODE_FAILED = "node_failed"
     INNER_FAILED = "inner_failed"
+    HOSPITALS_UNAVAILABLE = "hospitals_unavailable"
     TOO_LATE = "too_late"
     POLICY_REFUSED = "policy_refused"
     NOT_APPROVED = "not_approved"

@@ -115,7 +115,7 @@ class OwnerChanged:
 
 @dataclass(frozen=True)
 class HelperNamed:
-    """The council named the account that may request rounds without being a node."""
+    """The council named the account that may request rounds and end phases early."""
 
     helper: str
 
@@ -221,6 +221,15 @@ class PhaseChanged:
     phase: Phase
     context: str
     deadline_unix_s: int
+
+
+@dataclass(frozen=True)
+class PhaseEndedEarly:
+    """The helper ended a phase before its deadline. The messages that it lacks are not faults."""
+
+    task: int
+    round: int
+    phase: Phase
 
 
 @dataclass(frozen=True)
@@ -422,6 +431,7 @@ RoundsEvent = (
     RoundRequested
     | Drawn
     | PhaseChanged
+    | PhaseEndedEarly
     | Proposed
     | Opened
     | Committed

@@ -117,7 +117,7 @@ class Dismiss(_Call):
 
 
 class NameHelper(_Call):
-    """Name the account that may request rounds."""
+    """Name the account that may request rounds and end phases early."""
 
     CONTRACT = "Registry"
     PARAMETERS = "address helper"
@@ -126,8 +126,11 @@ class NameHelper(_Call):
     helper: Address
 
     def describe(self) -> tuple[str, ...]:
-        """Return sentences that tell council members which account they would allow to request rounds."""
-        return (f"Make {self.helper} the helper, in place of the present one.", "It may only request rounds.")
+        """Return sentences that tell council members what they would allow which account to do."""
+        return (
+            f"Make {self.helper} the helper, in place of the present one.",
+            "It may request rounds, and end a phase without the networks that have not replied.",
+        )
 
 
 class CreateTask(_Call):

@@ -441,6 +441,7 @@ def find_faults(
     committed: Collection[str],
     revealed: Collection[str],
     tallies: Iterable[ProposalTally],
+    ended_early: Collection[Phase] = (),
 ) -> dict[str, Fault]:
     """Return each offending node's worst fault in a round: a missing message or a broken adapter.
 
@@ -457,6 +458,7 @@ def find_faults(
         committed: The voters that submitted the hash of their scores.
         revealed: The voters that then disclosed their scores.
         tallies: The vote's result for each proposal, if the round got that far.
+        ended_early: The phases that the helper ended before their deadline. Missing one is no fault.
     """
     found: dict[str, Fault] = {}
     for phase, expected, responded, fault in (
@@ -465,7 +467,7 @@ def find_faults(
         (Phase.COMMITTING, voters, committed, Fault.SILENT),
         (Phase.REVEALING, committed, revealed, Fault.UNREVEALED),
     ):
-        if phase <= last_phase and is_majority(len(responded), len(expected)):
+        if phase <= last_phase and phase not in ended_early and is_majority(len(responded), len(expected)):
             found |= {node: fault for node in expected if node not in responded}
     return found | {each.node: Fault.BROKEN for each in tallies if each.standing is Standing.BROKEN}
 

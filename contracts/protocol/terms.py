@@ -252,7 +252,8 @@ class Terms(BaseModel):
             f"There is at most {format_duration(self.training_s)} to train, "
             f"{format_duration(self.committing_s)} to score, "
             f"{format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
-            f"{format_duration(self.attesting_s)} to attest the result.",
+            f"{format_duration(self.attesting_s)} to attest the result; the hub may end a phase sooner, "
+            f"without a fault for the absent, if {self.min_seats} seats remain.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
             f"that it increases the loss by no more than {_format_nats(self.tolerance_micronats)} nats "
             "(less in a classifier's late rounds); a tie between two of them accepts it only if one "

@@ -82,7 +82,8 @@ def init(
         int | None, _contract_option("Signatures needed for a governance action.", 1)
     ] = None,
     helper: Annotated[
-        str | None, _contract_option("Address that may request rounds. Default: the relayer.")
+        str | None,
+        _contract_option("Address that may request rounds and end phases early. Default: the relayer."),
     ] = None,
     min_phase_s: Annotated[
         int, _contract_option("Minimum length of a round's phase, in seconds.", 1, 604_800)

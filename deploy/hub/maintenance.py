@@ -39,7 +39,7 @@ _INTERVALS_S = {
 }
 _ROUND_CHECKS = ("coordinator", "nodes")
 _IDLE_INTERVAL_S = 20
-"""Interval of the ``_ROUND_CHECKS`` while no task waits for its next round. Any event makes them due."""
+"""Interval of the ``_ROUND_CHECKS`` while no task depends on who is online. Any event makes them due."""
 _REGISTRATION_RETRY_S = 60
 _ROUNDS_PAUSED = "rounds are paused"
 
@@ -65,7 +65,7 @@ class Maintenance:
     _has_gas: bool | None = None
     """None until the balance could be read."""
     _is_checked: bool = False
-    _is_round_due: bool = False
+    _needs_node_list: bool = False
     _last_event: int = 0
     _next_due_s: dict[str, float] = field(default_factory=dict)
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "maintenance"))
@@ -118,7 +118,7 @@ class Maintenance:
                     self._next_due_s[subject] = time.monotonic() + min(interval_s, 10)
                 else:
                     self._set_alert(subject, message)
-                    if subject in _ROUND_CHECKS and self._nodes is not None and not self._is_round_due:
+                    if subject in _ROUND_CHECKS and self._nodes is not None and not self._needs_node_list:
                         self._next_due_s[subject] = time.monotonic() + _IDLE_INTERVAL_S
         self._is_checked = True
 
@@ -130,7 +130,7 @@ class Maintenance:
     def _check(self, subject: str, now_unix_s: int) -> str | None:
         with self.database.read() as unit:
             tasks = unit[ProjectionRepository].tasks()
-            self._is_round_due = any(task.may_open_rounds and not task.has_open_round for task in tasks)
+            self._needs_node_list = any(map(_depends_on_online_nodes, tasks))
             if subject == "tokens":
                 return expiry_checks.check_token_expiry(unit, now_unix_s)
         match subject:
@@ -204,3 +204,8 @@ class Maintenance:
         with self.database.write() as unit:
             unit.execute(delete(AlertRecord).filter_by(subject=subject))
             unit.add_all([AlertRecord(subject, message)] if message else [])
+
+
+def _depends_on_online_nodes(task: TaskState) -> bool:
+    """Return whether a task waits for its next round, or its open round could go on without a node."""
+    return len(task.approved) > task.terms.min_seats if task.has_open_round else task.may_open_rounds

@@ -41,7 +41,7 @@ class SuperLinkNodes(BaseModel):
     online: frozenset[str] | None
 
     def is_online(self, node: str) -> bool:
-        """Return whether the node was seen in the last minute; always True without node authentication."""
+        """Return whether the node sends its heartbeats; always True without node authentication."""
         return self.online is None or node in self.online
 
 

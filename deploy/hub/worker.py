@@ -23,6 +23,7 @@ def worker(_config: ConfigOption = None) -> None:
     from deploy.hub.superlink_client import SuperLinkRuns
     from orchestrator.composition import open_artifacts
     from orchestrator.settings import Settings
+    from orchestrator.worker.absentees import AbsenteeTracker
     from orchestrator.worker.loop import Worker, build_worker, run
 
     def build_with_maintenance(settings: Settings) -> Worker:
@@ -41,6 +42,7 @@ def worker(_config: ConfigOption = None) -> None:
             built.maintenance = maintenance.run_once
             built.reconciler = replace(built.reconciler, can_run_round=maintenance.may_request)
             built.waits = built.waits and replace(built.waits, get_readiness=maintenance.get_readiness)
+            built.absentees = AbsenteeTracker(outbox.database, outbox.clock, maintenance.get_readiness)
         return built
 
     settings = become_hub_user()

@@ -28,6 +28,7 @@ from contracts.protocol.messages import (
     Rotation,
     Signature,
 )
+from contracts.protocol.phase import Phase
 
 
 @dataclass(frozen=True)
@@ -82,6 +83,15 @@ class Advance:
     """Ends the current phase of a task's open round."""
 
     task: int
+
+
+@dataclass(frozen=True)
+class EndPhaseEarly:
+    """Ends a phase before its deadline, without the messages that are missing."""
+
+    task: int
+    round: int
+    phase: Phase
 
 
 @dataclass(frozen=True)
@@ -207,6 +217,7 @@ Call = (
     | AnchorEpoch
     | RequestRound
     | Advance
+    | EndPhaseEarly
     | Expire
     | TreasuryCall
     | NodeMessageCall
@@ -316,6 +327,7 @@ CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
     AnchorEpoch: ("anchor", "Anchors", "anchor"),
     RequestRound: ("request_round", "Rounds", "requestRound"),
     Advance: ("advance", "Rounds", "advance"),
+    EndPhaseEarly: ("end_phase_early", "Rounds", "endPhaseEarly"),
     Expire: ("expire", "Tasks", "expire"),
     BookRound: ("book", "Treasury", "book"),
     Claim: ("claim", "Treasury", "claim"),

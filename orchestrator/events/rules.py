@@ -71,6 +71,7 @@ _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
     events.RoundRequested: ("round.requested",),
     events.Drawn: ("round.drawn",),
     events.PhaseChanged: ("round.phase", "deadline_unix_s"),
+    events.PhaseEndedEarly: ("round.phase_ended_early",),
     events.Proposed: ("round.proposed",),
     events.Opened: ("round.opened", "adapter_digest"),
     events.Committed: ("round.committed",),
@@ -107,7 +108,7 @@ def translate_chain_event(event: events.Event) -> Iterator[Announcement]:
             facts["action"] = event.digest
         case events.TaskPauseChanged(is_paused=False):
             kind = "task.unpaused"
-        case events.PhaseChanged() | events.RoundClosed():
+        case events.PhaseChanged() | events.PhaseEndedEarly() | events.RoundClosed():
             facts["phase"] = event.phase.label
         case events.Tallied():
             facts = {"accepted": event.standings.count(Standing.ACCEPTED), "proposals": len(event.nodes)}

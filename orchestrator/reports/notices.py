@@ -1,7 +1,10 @@
-"""The hub's notices for its admins and the council: their pending decisions, and the tasks that are stuck."""
+"""The hub's notices for its admins and the council: pending decisions, absent networks and stuck tasks."""
+
+from collections.abc import Iterator
 
 from collegium.notifications.notices import Notice, TaskNews, list_task_notices, quote_name
 from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.reports.alerts import build_overview
 from orchestrator.reports.consortium import Consortium
 from orchestrator.tasks.lifecycle import build_wait
@@ -43,4 +46,16 @@ def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) ->
             case _:
                 continue
         notices.append(Notice(path, f"{text}: {public_url}/{path}"))
+    notices += _list_absences(consortium, public_url)
     return notices + list_task_notices(list_task_news(consortium), consortium.now_unix_s, stuck_after_s)
+
+
+def _list_absences(consortium: Consortium, public_url: str) -> Iterator[Notice]:
+    """Yield a notice for each network that a task's last two rounds went on without. It causes no wait."""
+    chain = consortium.unit[ProjectionRepository]
+    for task in (each for each in chain.tasks() if not each.is_over):
+        rounds = filter(None, (chain.round(task.task, task.rounds_requested - back) for back in (0, 1)))
+        absent = {node for state in rounds for phase in state.ended_early for node in state.missing(phase)}
+        for node in sorted(absent):
+            text = f"Task {task.task} went on without the network {quote_name(consortium.name(node))}"
+            yield Notice(f"absent/{task.task}/{node}", f"{text}: {public_url}/tasks/{task.task}")

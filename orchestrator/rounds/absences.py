@@ -1,6 +1,6 @@
 """Explains absences in plain language.
 
-The chain shows which drawn nodes submitted nothing. The round coordinator reports the cause.
+The chain shows which drawn nodes submitted nothing. The round coordinator or the worker notes the cause.
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,6 +26,10 @@ _EXPLANATIONS = {
     AbsenceReason.NO_REPLY: ("its node did not reply", _CHECK_STATUS),
     AbsenceReason.NODE_FAILED: ("its node failed", _CHECK_STATUS),
     AbsenceReason.INNER_FAILED: ("the job failed inside the network", _CHECK_STATUS),
+    AbsenceReason.HOSPITALS_UNAVAILABLE: (
+        "its server was down, or too few of its hospitals could work",
+        'Its operator sees which with "collegium node tasks".',
+    ),
     AbsenceReason.TOO_LATE: (
         "its hospitals were not done in time",
         "Longer phases in the next task, or fewer steps, help if this happens again.",
@@ -72,7 +76,7 @@ _UNKNOWN = ("nothing arrived, and the cause is unknown", _CHECK_STATUS)
 
 
 def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
-    """Return the round coordinator's reports of why nodes failed to take part in a range of rounds.
+    """Return the notes on why nodes failed to take part in a range of rounds.
 
     Args:
         unit: Database transaction.
@@ -85,14 +89,14 @@ def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Se
 
 
 def load_absences(unit: UnitOfWork, state: RoundState) -> tuple[AbsenceResponse, ...]:
-    """Return one round's absences, with the causes that its coordinator reported."""
+    """Return one round's absences, with their causes as far as they are known."""
     return build_absences(state, load_absence_notes(unit, state.task, state.round, state.round))
 
 
 def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
     """List the nodes that did not submit their expected message in each phase of a round, and why.
 
-    In a phase that is still running, a node is listed only if the coordinator reported a cause other than a
+    In a phase that is still running, a node is listed only if it has a known cause other than a
     missing reply.
     """
     return tuple(
@@ -124,6 +128,6 @@ def _build_phase_absences(
 
 def _is_over(state: RoundState, phase: Phase) -> bool:
     """Return whether the phase has ended. A phase cut short by an abort does not count."""
-    if phase < state.last_open_phase:
+    if phase < state.last_open_phase or phase in state.ended_early:
         return True
     return state.phase.closed and state.phases[-1].started_unix_s > state.phases[-2].deadline_unix_s

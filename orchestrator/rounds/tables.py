@@ -9,7 +9,7 @@ from orchestrator.chain.projection.tables import DocumentKey
 
 
 class AbsenceNote(Record):
-    """Why a drawn node has not completed a phase, as reported by the round coordinator."""
+    """Why a drawn node has not completed a phase, according to the round coordinator or the worker."""
 
     __tablename__ = "absence_notes"
 

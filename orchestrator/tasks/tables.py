@@ -38,7 +38,7 @@ class TemplateStatistics(Record):
 
 
 class TaskReport(Record):
-    """A network's latest `NetworkTask`. It is only for display, so a change is not audited."""
+    """A network's latest `NetworkTask`. It proves nothing, so a change is not audited."""
 
     __tablename__ = "task_reports"
     is_state = False

@@ -37,6 +37,7 @@ from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerRuns
 from orchestrator.settings import Settings
 from orchestrator.webhooks.deliveries import WebhookDeliveries
+from orchestrator.worker.absentees import AbsenteeTracker
 from orchestrator.worker.housekeeping import delete_expired_rows
 from orchestrator.worker.idle import IdleSchedule
 from orchestrator.worker.indexer import Indexer
@@ -76,6 +77,7 @@ class Worker:
         audit_check: Periodically verifies the audit log.
         artifacts: The store from which new task specs are read.
         waits: Stores what each task waits for.
+        absentees: Lets rounds go on without the networks that cannot work.
         notifications: Tells people about pending decisions and stuck tasks.
         idle: Skips iterations while nothing happens.
     """
@@ -95,6 +97,7 @@ class Worker:
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
     waits: WaitTracker | None = None
+    absentees: AbsenteeTracker | None = None
     notifications: HubNotifications | None = None
     idle: IdleSchedule | None = None
     _check_again_s: float = 0.0
@@ -184,6 +187,8 @@ class Worker:
         has_queued = False
         if has_changes or time.monotonic() >= self._decide_again_s:
             has_queued = self._decide()
+        if self.absentees is not None:
+            self.absentees.run_once()
         # What was just sent may complete a phase; the advance then goes into the same block.
         if self.outbox.run_once():
             has_queued |= self._decide()

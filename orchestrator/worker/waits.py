@@ -32,11 +32,13 @@ from orchestrator.tasks.tables import WaitRecord
 INTERVAL_S = 2
 OVERDUE_S = 45
 """Time limit for the next step of the hub or the chain."""
+HOSPITAL_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
+"""The phases in which a node needs its hospitals."""
 
-_HOSPITAL_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 _ABSENCE_CAUSES: dict[str, WaitCause | None] = {
     AbsenceReason.NO_REPLY: None,
     AbsenceReason.NOT_CONNECTED: "not_connected",
+    AbsenceReason.HOSPITALS_UNAVAILABLE: "too_few_hospitals",
     AbsenceReason.POLICY_REFUSED: "policy_refused",
     AbsenceReason.NOT_APPROVED: "refused",
     AbsenceReason.REFUSED: "refused",
@@ -210,11 +212,11 @@ def _find_round_obstacles(
         yield _Found("hub", "failed")
     notes = load_absence_notes(unit, state.task, state.round, state.round)
     reasons = {note.node: note.reason for note in notes if note.phase == state.phase}
-    reports = load_reports(unit, task.terms.spec_digest, task.task) if state.phase in _HOSPITAL_PHASES else {}
+    reports = load_reports(unit, task.terms.spec_digest, task.task) if state.phase in HOSPITAL_PHASES else {}
     for node in awaited:
         cause: WaitCause | None = None if readiness.is_online(node) else "not_connected"
         if cause is None and node in reports:
-            cause = _find_reported_cause(NetworkTask.model_validate(reports[node].report))
+            cause = find_reported_cause(NetworkTask.model_validate(reports[node].report))
         if cause is None and node in reasons:
             cause = _ABSENCE_CAUSES.get(reasons[node], "failed")
         if cause is not None:
@@ -232,7 +234,7 @@ def _find_own_cause(waits: Iterable[Wait]) -> WaitCause | None:
     return None
 
 
-def _find_reported_cause(report: NetworkTask) -> WaitCause | None:
+def find_reported_cause(report: NetworkTask) -> WaitCause | None:
     """Return why a network cannot work on a task, according to its report."""
     can_work = any(each.decision == "ready" and not each.obstacle for each in report.hospitals.values())
     return _find_own_cause(report.waits) or (

@@ -106,6 +106,8 @@ class RoundScript:
     """Voters that attest that the aggregate is worse than the parent."""
     attested: Mapping[str, str] = field(default_factory=dict)
     """The digest that a voter attests, if it differs from the aggregate's."""
+    ended_early: frozenset[Phase] = frozenset()
+    """The phases that the hub ends before their deadline."""
 
 
 class ChainDriver:
@@ -283,6 +285,9 @@ class ChainDriver:
         """Play a drawn round to its close, or until it enters a phase; returns its number."""
         while not (phase := self.view(task, number).phase).closed and phase is not until:
             self.submit_phase(task, number, script)
+            if phase in script.ended_early:
+                self.rounds("endPhaseEarly", task, number, phase)
+                continue
             if not self.views.read(bool, "Rounds", "isDue", task):
                 self.rpc("evm_increaseTime", PHASE_S + 1)
             self.rounds("advance", task)

@@ -35,6 +35,8 @@ _EXPECTED_FINDINGS = {
     f"RoundRequested{_HIDDEN}": "the request",
     "RoundRequested doubled": "whether the task may open a round",
     f"{_MESSAGE}{_HIDDEN}|PhaseChanged doubled": r"the nodes whose \w+ is missing when the phase ends early",
+    f"PhaseEndedEarly{_HIDDEN}": "the nodes whose commit is missing when the phase ends early",
+    "PhaseEndedEarly doubled": "the next event",
     f"{_MESSAGE} doubled": r"whether the round waits for the \w+",
     f"{_MESSAGE}.round": r"the round of the \w+",
     "Proposed.*": "the signature of the proposal",

@@ -45,7 +45,7 @@ class ChainHistory:
     paused: int
     """Aborted by a pause, when some had revealed."""
     last: int
-    """Final, and the task was cancelled while it was open."""
+    """Final without waiting for one vote. The task was cancelled while it was open."""
 
 
 def build_history(anvil: Anvil, artifacts: Path) -> ChainHistory:
@@ -93,7 +93,8 @@ def build_history(anvil: Anvil, artifacts: Path) -> ChainHistory:
     last = driver.play(task, driver.open_round(task), RoundScript(), until=Phase.COMMITTING)
     assert dismissed in driver.view(task, last).seats
     driver.execute_action(Cancel(task=task))
-    driver.play(task, last, RoundScript())
+    absent = frozenset(driver.view(task, last).voters[:1])
+    driver.play(task, last, RoundScript(silent_voters=absent, ended_early=frozenset({Phase.COMMITTING})))
     _book(driver, task)
     driver.execute_action(Unpause(task=other_task))
     driver.submit_phase(other_task, driver.open_round(other_task), RoundScript())

@@ -58,6 +58,7 @@ class Round:
     attestations: dict[str, tuple[str, int]] = field(default_factory=dict)
     tallies: tuple[ProposalTally, ...] = ()
     results: tuple[Result, ...] = ()
+    ended_early: tuple[Phase, ...] = ()
 
     @property
     def is_open(self) -> bool:
@@ -425,9 +426,25 @@ class Reference:
 
     def advance(self, number: int) -> None:
         require(number in self.tasks and self.tasks[number].latest.is_open, "NoOpenRound")
-        task = self.tasks[number]
+        require(self.is_due(self.tasks[number].latest), "NotDue")
+        self._advance(self.tasks[number])
+
+    def end_phase_early(self, number: int, round_number: int, phase: Phase) -> None:
+        require(self.sender == self.helper, "OnlyHelper")
+        state = self.round(number, round_number)
+        require(state.phase is phase and Phase.TRAINING <= phase <= Phase.ATTESTING, "WrongPhase")
+        require(self.now <= state.deadline_unix_s, "DeadlinePassed")
+        task, drawn = self.tasks[number], state.proposers if phase <= Phase.OPENING else state.voters
+        absent = {*drawn} - {*state.expected_and_received()[1]}
+        require(len(state.seats) - len(absent) >= task.terms.min_seats, "NotEnoughSeats")
+        # On a copy, because a call that reverts changes nothing.
+        require(self._end_phase(task, replace(state)) is not Phase.ABORTED, "WouldAbort")
+        state.ended_early += (phase,)
+        self.events = [events.PhaseEndedEarly(number, round_number, phase)]
+        self._advance(task)
+
+    def _advance(self, task: Task) -> None:
         state, terms = task.latest, task.terms
-        require(self.is_due(state), "NotDue")
         phase = self._end_phase(task, state)
         if not phase.closed:
             seconds = terms.revealing_s if phase is Phase.OPENING else getattr(terms, f"{phase.label}_s")
@@ -442,6 +459,7 @@ class Reference:
             committed=state.commitments,
             revealed=state.reveals,
             tallies=state.tallies,
+            ended_early=state.ended_early,
         )
         has_no_seed = state.phase is Phase.REQUESTED
         self._close(task, phase, faults)
@@ -454,7 +472,7 @@ class Reference:
         if task.is_cancelled or len(task.played) == terms.rounds:
             self._end(task)
         elif terms.stops_early(task.stagnant_rounds):
-            self.events.append(events.TaskStoppedEarly(number))
+            self.events.append(events.TaskStoppedEarly(task.number))
             self._end(task)
         elif has_no_seed or task.aborts == settlement.ABORTS_UNTIL_PAUSE:
             self._set_paused(task, True)

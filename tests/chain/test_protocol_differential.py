@@ -246,8 +246,15 @@ class Fuzzer:
             drawn = state.proposers if state.phase <= Phase.OPENING else state.voters
             turnout = self.usually(self.pick(1, 1, 1, 0.8), 0, 0.5)
             self.submit_phase(task, state.phase, [node for node in drawn if self.chance(turnout)])
+            if self.chance(0.3) and self.end_phase_early(task):
+                return
             if not self.harness.send("Rounds", "advance", task.number):
                 self.wait_until(state.deadline_unix_s + self.pick(0, 1, 1))
+
+    def end_phase_early(self, task: Task) -> bool:
+        phase = self.usually(task.latest.phase, *Phase)
+        sender = self.usually(self.reference.helper, FUNDERS[0])
+        return self.harness.send("Rounds", "endPhaseEarly", *task.place, phase, sender=sender)
 
     def send_stray_message(self, task: Task) -> None:
         """Send messages from random nodes, usually for the current phase."""

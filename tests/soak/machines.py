@@ -1,10 +1,12 @@
 """A consortium with two tasks on the built-in chain, whose machines can be killed."""
 
+import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -65,9 +67,11 @@ class ServiceManager(Supervisor):
         """Send SIGKILL to daemons and all their descendants, as in a power cut. They stay off."""
         victims = [each for each in self._daemons if each.program.name in names]
         roots = [psutil.Process(each.process.pid) for each in victims]
-        for process in [each for root in roots for each in (root, *root.children(recursive=True))]:
+        processes = [each for root in roots for each in (root, *root.children(recursive=True))]
+        # Freeze them first, or a child would notice its parent's death and sign off.
+        for number, process in product((signal.SIGSTOP, signal.SIGKILL), processes):
             with suppress(psutil.NoSuchProcess):
-                process.kill()
+                process.send_signal(number)
         for daemon in victims:
             self._retire(daemon)
         self._stopped |= {name: (self._stopped[name][0], float("inf")) for name in names}

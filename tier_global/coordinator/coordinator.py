@@ -231,12 +231,14 @@ class Coordinator:
         self._absences.report(view, self._roster.is_connected)
 
     def _wait_for_replies(self, view: RoundResponse) -> None:
-        """Block if the phase cannot end before a node replies, so that polling the hub is pointless."""
+        """Block while the phase needs a node's reply, but only briefly if the hub might go on without it."""
         asked = {each.node for each in self._waiting.values() if STAGE_PHASES[each.stage] is view.phase}
         if asked.isdisjoint(view.waiting_for):
             return
+        # Depending on the terms, the hub can end a phase without a minority.
+        may_end_early = 2 * len(view.waiting_for) < len(view.seats)
         # Near the deadline, a node that has lost its request must get another one quickly.
-        if asked.issuperset(view.waiting_for) and self._left_s() > 10 * WORK_WAIT_S:
+        if asked.issuperset(view.waiting_for) and not may_end_early and self._left_s() > 10 * WORK_WAIT_S:
             self.mailbox.wait(WORK_WAIT_S)
         elif self._left_s() > REPLY_WAIT_S:
             self.mailbox.wait(REPLY_WAIT_S)

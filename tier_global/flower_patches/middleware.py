@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from flwr.common.constant import TIMESTAMP_HEADER
 from flwr.proto.fleet_pb2 import PushMessagesRequest
 from flwr.proto.message_pb2 import ConfirmMessageReceivedRequest
+from flwr.proto.node_pb2 import NodeInfo
 from flwr.server.superlink.linkstate import LinkState
 from flwr.supercore.constant import FLEET_HTTP_PUBLIC_KEY_HEADER, NodeStatus
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
@@ -137,7 +138,7 @@ class NodeListEndpoint:
                 for node in nodes
                 if node.status != NodeStatus.UNREGISTERED
             }
-            online = [node.name for node in nodes if node.status == NodeStatus.ONLINE]
+            online = [node.name for node in nodes if _is_online(node)]
             app = JSONResponse({"keys": keys, "online": online if self._authenticates_nodes else None})
         await app(scope, receive, send)
 
@@ -185,6 +186,11 @@ def _list_recipients(scope: Scope) -> list[int]:
         for request in requests
         if not request.delivered_at and state.object_store.is_complete_hub_message(request.message_id)
     ]
+
+
+def _is_online(node: NodeInfo) -> bool:
+    """Return whether a node has missed no heartbeat. Flower tolerates one, so it takes a minute to notice."""
+    return node.status == NodeStatus.ONLINE and time.time() < node.online_until - node.heartbeat_interval
 
 
 def _to_openssh(key: bytes) -> str:

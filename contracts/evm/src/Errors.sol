@@ -114,7 +114,9 @@ error RoundOpen(uint32 round);
 /// @notice The sender is neither the helper nor the account or signing key of an eligible node.
 /// @param sender The sender.
 error MayNotRequest(address sender);
-/// @notice Too few groups have an eligible node.
+/// @notice The sender is not the registry's helper.
+error OnlyHelper();
+/// @notice Too few groups have an eligible node, or would remain if the phase ended early.
 /// @param seats The number of seats that the round would have.
 /// @param needed The task's `minSeats`.
 error NotEnoughSeats(uint256 seats, uint256 needed);
@@ -124,6 +126,8 @@ error InsufficientGateGas();
 error NoOpenRound();
 /// @notice The phase is neither complete nor past its deadline.
 error NotDue();
+/// @notice Ending the phase early would abort the round.
+error WouldAbort();
 /// @notice The round was voided before.
 error AlreadyVoided();
 /// @notice The time for appeals is over.

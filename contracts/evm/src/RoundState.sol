@@ -45,10 +45,12 @@ struct RoundTerms {
 /// @param header Its phase, counters and digests.
 /// @param seats The seated nodes, ascending by address. Fixed by the request.
 /// @param participants The roles, messages and results of the drawn nodes. Empty for any other address.
+/// @param endedEarly The phases that the helper ended before their deadline. Missing one of them is no fault.
 struct Round {
     Header header;
     Seat[] seats;
     mapping(address node => Participant) participants;
+    mapping(Phase => bool) endedEarly;
 }
 
 /// @notice The phase, counters and digests of a round. A field is zero until it is known.

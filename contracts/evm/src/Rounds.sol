@@ -85,30 +85,30 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "3") {
     function advance(uint64 task) external returns (Phase next) {
         Series storage series = _series[task];
         if (!_hasOpenRound(series)) revert Errors.NoOpenRound();
-        uint32 number = series.requested;
+        if (!_isDue(series.rounds[series.requested].header)) revert Errors.NotDue();
+
+        return _advance(series, task);
+    }
+
+    /// @inheritdoc IRounds
+    function endPhaseEarly(uint64 task, uint32 number, Phase phase) external returns (Phase next) {
+        if (msg.sender != registry.helper()) revert Errors.OnlyHelper();
+        Series storage series = _series[task];
         Round storage round = series.rounds[number];
         Header storage header = round.header;
-        if (!_isDue(header)) revert Errors.NotDue();
+        bool takesMessages = phase >= Phase.Training && phase <= Phase.Attesting;
+        if (header.phase != phase || !takesMessages) revert Errors.WrongPhase(header.phase);
+        if (block.timestamp > header.deadline) revert Errors.DeadlinePassed(header.deadline);
+        uint256 remaining = round.seats.length - _countAbsent(header);
+        uint256 minSeats = tasks.termsOf(task).minSeats;
+        if (remaining < minSeats) revert Errors.NotEnoughSeats(remaining, minSeats);
 
-        next = _endPhase(round, task, number, series.terms);
+        round.endedEarly[phase] = true;
+        emit PhaseEndedEarly(task, number, phase);
 
-        if (next == Phase.Final || next == Phase.Rejected || next == Phase.Aborted) {
-            // Someone who dislikes the draw could let the seed expire. Pausing denies them a second draw.
-            bool mustPause = header.phase == Phase.Requested;
-            if (next == Phase.Final) {
-                series.parentDigest = header.aggregateDigest;
-                Settlement.creditPoints(series, round);
-            }
-            Settlement.recordFaults(round);
-            _close(task, next);
-
-            tasks.countRound(task, next != Phase.Aborted, header.hasImproved, mustPause);
-        } else {
-            header.phase = next;
-            header.deadline = uint64(block.timestamp) + _durationSeconds(next, series.terms);
-
-            emit PhaseChanged(task, number, next, header.context, header.deadline);
-        }
+        next = _advance(series, task);
+        // The round needs the missing messages, so their senders keep their time, and are at fault if they miss it.
+        if (next == Phase.Aborted) revert Errors.WouldAbort();
     }
 
     /// @inheritdoc IRounds
@@ -297,7 +297,34 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "3") {
 
     // ----------------------------------------------------------------------------------------------------- transitions
 
-    /// @dev Stores the result of the current phase, which is due, and returns the next phase.
+    /// @dev Moves the task's open round to its next phase, which may close it.
+    function _advance(Series storage series, uint64 task) private returns (Phase next) {
+        uint32 number = series.requested;
+        Round storage round = series.rounds[number];
+        Header storage header = round.header;
+
+        next = _endPhase(round, task, number, series.terms);
+
+        if (next == Phase.Final || next == Phase.Rejected || next == Phase.Aborted) {
+            // Someone who dislikes the draw could let the seed expire. Pausing denies them a second draw.
+            bool mustPause = header.phase == Phase.Requested;
+            if (next == Phase.Final) {
+                series.parentDigest = header.aggregateDigest;
+                Settlement.creditPoints(series, round);
+            }
+            Settlement.recordFaults(round);
+            _close(task, next);
+
+            tasks.countRound(task, next != Phase.Aborted, header.hasImproved, mustPause);
+        } else {
+            header.phase = next;
+            header.deadline = uint64(block.timestamp) + _durationSeconds(next, series.terms);
+
+            emit PhaseChanged(task, number, next, header.context, header.deadline);
+        }
+    }
+
+    /// @dev Stores the result of the current phase, and returns the next phase.
     function _endPhase(Round storage round, uint64 task, uint32 number, RoundTerms storage terms)
         private
         returns (Phase)
@@ -351,6 +378,16 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "3") {
         if (phase == Phase.Attesting) return header.attestations == header.voters;
         (SeedStatus status,) = randomness.seedOf(header.seedBlock);
         return status != SeedStatus.Pending;
+    }
+
+    /// @dev Returns how many of the nodes drawn for a phase from Training to Attesting have not sent its message.
+    function _countAbsent(Header storage header) private view returns (uint256) {
+        Phase phase = header.phase;
+        if (phase == Phase.Training) return header.proposers - header.seals;
+        if (phase == Phase.Opening) return header.proposers - header.openings;
+        if (phase == Phase.Committing) return header.voters - header.commits;
+        if (phase == Phase.Revealing) return header.voters - header.reveals;
+        return header.voters - header.attestations;
     }
 
     /// @dev Returns whether enough of the drawn nodes took part in a phase from Training to Revealing.

@@ -268,6 +268,8 @@ def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) 
             return replace(
                 state, phase=phase, phases=phases, context=context, deadline_unix_s=deadline_unix_s
             )
+        case events.PhaseEndedEarly():
+            return replace(state, ended_early=(*state.ended_early, event.phase))
         case events.Drawn():
             return replace(state, proposers=event.proposers, voters=event.voters)
         case events.Proposed():

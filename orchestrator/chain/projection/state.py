@@ -253,6 +253,8 @@ class RoundState(Projected):
     results: tuple[ResultState, ...] = ()
     work_seconds: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Time from the start of a phase to a node's seal, commitment or attestation, by phase label and node."""
+    ended_early: tuple[Phase, ...] = ()
+    """The phases that the hub ended without the absent nodes' messages."""
 
     @property
     def drawn(self) -> tuple[str, ...]:

@@ -78,7 +78,7 @@ class Reconciler:
             # Plan again under the write lock, because the API may have written in between.
             sends, rounds = self._plan(unit, tasks, due, block_unix_s)
             for send in sends:
-                _queue(unit, send, now_unix_s)
+                queue_call(unit, send, now_unix_s)
             runs = tuple(FlowerRunRecord(state.task, state.round, now_unix_s) for state in rounds)
             unit.add_all(runs)
         return ReconcileResult(runs, has_queued=bool(sends))
@@ -147,7 +147,8 @@ def _held_openings(unit: UnitOfWork, state: RoundState) -> Iterator[PlannedCall]
     return reconciler.plan_openings(state, (intent.call for intent in held.values()))
 
 
-def _queue(unit: UnitOfWork, send: PlannedCall, now_unix_s: int) -> None:
+def queue_call(unit: UnitOfWork, send: PlannedCall, now_unix_s: int) -> None:
+    """Add a call to the outbox, or queue it again if its key is known."""
     # No API request caused this call, so it starts a new correlation ID.
     known, identifier = unit[OutboxRepository].by_key(send.key), new_correlation_id()
     if known is None:

@@ -113,7 +113,7 @@ interface IRegistry is IGoverned {
     /// @param signature The signature of the current owner's account.
     function changeOwner(OwnerChange calldata message, bytes calldata signature) external;
 
-    /// @return The account that may request rounds without being a node. It has no other privilege.
+    /// @return The account that may request rounds without being a node, and end phases early.
     function helper() external view returns (address);
 
     /// @param group The group.

@@ -69,6 +69,12 @@ interface IRounds is IGoverned {
     /// @param deadline The last second of the phase. Zero if the round has closed.
     event PhaseChanged(uint64 indexed task, uint32 indexed round, Phase phase, bytes16 context, uint64 deadline);
 
+    /// @notice Emitted when the helper ends a phase before its deadline. The events of the phase's end follow.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param phase The phase that ends.
+    event PhaseEndedEarly(uint64 indexed task, uint32 indexed round, Phase phase);
+
     /// @notice Emitted when a sealed proposal is accepted.
     /// @param task The task's number.
     /// @param round The round's number.
@@ -172,6 +178,15 @@ interface IRounds is IGoverned {
     /// @param task The task's number.
     /// @return phase The new phase.
     function advance(uint64 task) external returns (Phase phase);
+
+    /// @notice Ends a phase before its deadline, without the messages that are missing. Only the helper.
+    /// @dev Their senders get no fault for them, and take part in later phases as usual. Reverts with `NotEnoughSeats`
+    /// unless `minSeats` seats remain without them, and with `WouldAbort` if the round would be aborted.
+    /// @param task The task's number.
+    /// @param number The round's number.
+    /// @param phase The round's current phase, from Training to Attesting. A delayed call thus cannot end a later one.
+    /// @return next The new phase.
+    function endPhaseEarly(uint64 task, uint32 number, Phase phase) external returns (Phase next);
 
     /// @notice Closes the open round, if there is one, as Aborted and without faults. Only the tasks contract.
     /// @param task The task's number.

@@ -135,10 +135,9 @@ library Settlement {
     /// @notice Stores the most serious fault of each drawn node.
     /// @param round The round, whose last phase has ended.
     function recordFaults(Round storage round) external {
-        Header memory header = round.header;
         for (uint256 i; i < round.seats.length; ++i) {
             Participant storage participant = round.participants[round.seats[i].node];
-            Fault fault = _fault(header, participant);
+            Fault fault = _fault(round, participant);
             if (fault != Fault.None) participant.fault = fault;
         }
     }
@@ -166,22 +165,31 @@ library Settlement {
         }
     }
 
-    /// @dev A missing message is a fault only if most of the nodes that were asked for it did send theirs. Otherwise
-    /// the hub or the chain is taken to have failed. A phase that was never reached has no messages, and so no faults.
-    function _fault(Header memory header, Participant storage participant) private view returns (Fault) {
+    function _fault(Round storage round, Participant storage participant) private view returns (Fault) {
         if (participant.standing == Standing.Broken) return Fault.Broken;
 
         if (participant.voterRank != 0 && !participant.hasRevealed) {
             bool hasCommitted = participant.commitment != 0;
-            if (hasCommitted && Rules.isMajority(header.reveals, header.commits)) return Fault.Unrevealed;
-            if (!hasCommitted && Rules.isMajority(header.commits, header.voters)) return Fault.Silent;
+            if (hasCommitted && _isSilenceAFault(round, Phase.Revealing)) return Fault.Unrevealed;
+            if (!hasCommitted && _isSilenceAFault(round, Phase.Committing)) return Fault.Silent;
         }
         if (participant.proposerRank != 0 && participant.adapterDigest == 0) {
-            bool hasSealed = participant.seal != 0;
-            if (hasSealed && Rules.isMajority(header.openings, header.seals)) return Fault.Silent;
-            if (!hasSealed && Rules.isMajority(header.seals, header.proposers)) return Fault.Silent;
+            if (_isSilenceAFault(round, participant.seal != 0 ? Phase.Opening : Phase.Training)) return Fault.Silent;
         }
         return Fault.None;
+    }
+
+    /// @dev A missing message is a fault only if the phase lasted until its deadline, and most of the nodes that were
+    /// asked did send theirs. If they did not, the hub or the chain is taken to have failed. A phase that was never
+    /// reached has no messages, and so no faults.
+    function _isSilenceAFault(Round storage round, Phase phase) private view returns (bool) {
+        if (round.endedEarly[phase]) return false;
+
+        Header storage header = round.header;
+        if (phase == Phase.Training) return Rules.isMajority(header.seals, header.proposers);
+        if (phase == Phase.Opening) return Rules.isMajority(header.openings, header.seals);
+        if (phase == Phase.Committing) return Rules.isMajority(header.commits, header.voters);
+        return Rules.isMajority(header.reveals, header.commits);
     }
 
     function _storePoints(Round storage round, Tally memory result) private {

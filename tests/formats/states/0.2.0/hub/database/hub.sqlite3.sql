@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798814028,'the hub',NULL,1,'979fd0dcbd4d1cd329de41582be738c539849b308ef326225d4b2e7b4e42d590','first admin','admin',NULL,NULL,1806590028,'[]');
-INSERT INTO "api_tokens" VALUES(1798814028,'the hub',NULL,2,'9baf969d387831fcfd5f92332f6a3d225184b44a58512582d9f5b39fbcfa55ed','first auditor','auditor',NULL,NULL,1806590028,'[]');
-INSERT INTO "api_tokens" VALUES(1798814028,'the hub',NULL,3,'9eb0932b1876133a9132b76a519da6868058d0014e275d756d4f341a65cbe98d','coordinator','coordinator',NULL,NULL,1806590028,'[]');
+INSERT INTO "api_tokens" VALUES(1798843781,'the hub',NULL,1,'3f120723b1925518e5c482647dc61de275437303ab72e902fe0b034a9bd4b541','first admin','admin',NULL,NULL,1806619781,'[]');
+INSERT INTO "api_tokens" VALUES(1798843781,'the hub',NULL,2,'1a617cddd99b2f5f4a0da56ad430181a8de748fd4c9da7177d64f0532b079e77','first auditor','auditor',NULL,NULL,1806619781,'[]');
+INSERT INTO "api_tokens" VALUES(1798843781,'the hub',NULL,3,'0465929f4b20a4baaff9ece068c455f041d8014f2afe857284fbc398142c5434','coordinator','coordinator',NULL,NULL,1806619781,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798814028,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'416375a2f58f40cba14e1b5bf7e3a8d1',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xecc77ad7e8eb98b114f1e773847a2e25514e25aa69be3703397459705ea5d295');
-INSERT INTO "audit_log" VALUES(2,1798814028,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'0587207f81fd418d8c6504a4114fe1f2',NULL,'0xecc77ad7e8eb98b114f1e773847a2e25514e25aa69be3703397459705ea5d295','0x1a269f1cf93433b6900b88ae1f67591f3c49fe1846be84927cd1f4d92627faa2');
-INSERT INTO "audit_log" VALUES(3,1798814028,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'1bfdaf4f0a1f499db292e3d0209454f4',NULL,'0x1a269f1cf93433b6900b88ae1f67591f3c49fe1846be84927cd1f4d92627faa2','0x3ff44ecbe463f57845c6bf6761015eed5f195eb90baafe563e0cddb65dcb1e05');
-INSERT INTO "audit_log" VALUES(4,1798814028,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'9a532852084346dea09c3f40bc346d88',NULL,'0x3ff44ecbe463f57845c6bf6761015eed5f195eb90baafe563e0cddb65dcb1e05','0xe99e896e767696768437548ab9435e9b2b50d9d7bb3a2f8ca6affc9153c6b663');
-INSERT INTO "audit_log" VALUES(5,1798814029,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'f564913c4f7645ea9414a6e7b01268bd',NULL,'0xe99e896e767696768437548ab9435e9b2b50d9d7bb3a2f8ca6affc9153c6b663','0x9c9d409eba7c907e532782d4f4568a949157cb88765caf1c1383070b49cbb19d');
+INSERT INTO "audit_log" VALUES(1,1798843781,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'9346cb1942d44fddae5fa04359f92ae1',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xdcf9a15443637ecf138c5fb6a361dfbd8cf0896501daed9e1be013d4b226201a');
+INSERT INTO "audit_log" VALUES(2,1798843781,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'3483595c40214a1084ec826afdd4c76a',NULL,'0xdcf9a15443637ecf138c5fb6a361dfbd8cf0896501daed9e1be013d4b226201a','0x80d494cae7ca60dc4cd170d742eb8bc70fc1a09000e299aad9a0a74857a85d8a');
+INSERT INTO "audit_log" VALUES(3,1798843781,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'c4a18de198934297be9c62785f3dbb63',NULL,'0x80d494cae7ca60dc4cd170d742eb8bc70fc1a09000e299aad9a0a74857a85d8a','0xe3e6a77e3c4c93dc8997f8a42b1c343670f72f6a83525c2e695aa6137be92a9b');
+INSERT INTO "audit_log" VALUES(4,1798843781,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'0feb3da5dc0d436b986ff7022aabd842',NULL,'0xe3e6a77e3c4c93dc8997f8a42b1c343670f72f6a83525c2e695aa6137be92a9b','0x8db59610525c04dca39282710d3690a736e6e491de26796b573c49df51d1b459');
+INSERT INTO "audit_log" VALUES(5,1798843781,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'b79b4e7cb30941248410ea43a2c13c6e',NULL,'0x8db59610525c04dca39282710d3690a736e6e491de26796b573c49df51d1b459','0x42100a690c28e2dda00cbb61421bad391c12382339e321d10da2b005b0ca2587');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xece596fffb7ea2a5ce5b050ff2cfaf42da6335cc65914a178a10e8719e5f4893');
-INSERT INTO "chain_blocks" VALUES(2,'0x48f685636195eb647dc13c69600a2faad748694f822bd29a4a90b907b0e2aaac');
-INSERT INTO "chain_blocks" VALUES(3,'0x65b4db158a65e32b74c0485086f7823447199842829055b1b3d68b647138ca16');
-INSERT INTO "chain_blocks" VALUES(4,'0xbeaeb192459600dd1d7eb679e2b924490a0bb586d6751539066262fdeb78230c');
-INSERT INTO "chain_blocks" VALUES(5,'0xed774dfabdffefb580147e88466535a2bb5a2e379dae8029676c8183374ca8e5');
-INSERT INTO "chain_blocks" VALUES(6,'0x4ec76e84115ae3dd6fa623ff339a706a8a7c98356ff5a979939856354399101e');
-INSERT INTO "chain_blocks" VALUES(7,'0x321e6f101faf9e11ad16672761ee86ed13ca42e6eeb3fad3cf1a597c39cc5942');
-INSERT INTO "chain_blocks" VALUES(8,'0x4830490c391e306eb20a16d707dff8c4e6802120f2a281751ad70cbf8512cff7');
+INSERT INTO "chain_blocks" VALUES(1,'0xb17e5346553f7aace44abfea812bd8218e190e8186dace94342b851ca32d6bf0');
+INSERT INTO "chain_blocks" VALUES(2,'0xef9e8d000120463b15f8a59bb6c9992b6d2b16445ba42d38b6e05f9664038c70');
+INSERT INTO "chain_blocks" VALUES(3,'0x3e80da8787f7032e87690a92bce48e7250b827cbfff703c0cf786e54fa857f6a');
+INSERT INTO "chain_blocks" VALUES(4,'0x236be18e3c9ad631c6de6c138cb52674cedac9c6c854963587976ab3df38e744');
+INSERT INTO "chain_blocks" VALUES(5,'0xe7841bbe95260322ec32509d1658930f36616edfbec96ba869e51d53cb7f6b81');
+INSERT INTO "chain_blocks" VALUES(6,'0xec9ad0ee5f4e719bfb14c4061ce6881a571f304a7142635c131c6b520a2a1f1c');
+INSERT INTO "chain_blocks" VALUES(7,'0x8b2014843dab834694a8bfa0082e9747d347f3649f45ca1a338ecb82a2b0f8c2');
+INSERT INTO "chain_blocks" VALUES(8,'0xc04f20e8d9d7c217edf5e122ef7a428269ca7f03052ce00e60855e5e601cd117');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x4830490c391e306eb20a16d707dff8c4e6802120f2a281751ad70cbf8512cff7','0x321e6f101faf9e11ad16672761ee86ed13ca42e6eeb3fad3cf1a597c39cc5942',1798814029,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0xc04f20e8d9d7c217edf5e122ef7a428269ca7f03052ce00e60855e5e601cd117','0x8b2014843dab834694a8bfa0082e9747d347f3649f45ca1a338ecb82a2b0f8c2',1798843781,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0xDc29953685c59E93552Ebe302Ca67030b2bC2074"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x14ca4D176Cc5748E705a7039F8F9B06a6d7F6C27"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -203,8 +203,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798814029,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798814029,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xDc29953685c59E93552Ebe302Ca67030b2bC2074"}');
+INSERT INTO "event_stream" VALUES(1,1798843782,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798843782,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x14ca4D176Cc5748E705a7039F8F9B06a6d7F6C27"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -475,23 +475,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
-CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);

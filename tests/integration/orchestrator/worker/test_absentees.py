@@ -1,0 +1,165 @@
+"""When the hub lets a round go on without a network, and when it keeps waiting."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from sqlalchemy import select
+
+from contracts.protocol import events
+from contracts.protocol.phase import Phase
+from orchestrator.chain.outbox.tables import IntentRow
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.governance.members.tables import Contact
+from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.notices import list_notices
+from orchestrator.rounds.absences import load_absences
+from orchestrator.tasks.lifecycle import store_reports
+from orchestrator.worker.absentees import GRACE_S, MAX_REPORT_AGE_S, RECOVERY_S, AbsenteeTracker
+from orchestrator.worker.waits import Readiness
+from tests.support.dashboard_scenario import NAMES, PROPOSERS, TASK, Scenario
+from tests.support.dashboard_showcase import build_task_report
+
+ABSENT, *OTHER_PROPOSERS = PROPOSERS
+OTHERS = [node for node in NAMES if node != ABSENT]
+
+
+class Hub(Scenario):
+    """Four seats, and a worker that checks for absences while time passes."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self._absentees = AbsenteeTracker(self.database, self, lambda: self.readiness)
+
+    def emit(self, *happened: events.Event, after_s: int = 1) -> None:
+        super().emit(*happened, after_s=min(after_s, 1))
+
+    def start(self, min_seats: int = 3) -> None:
+        self.set_up_task(min_seats=min_seats)
+        self.train_without_one(1)
+        assert self.wait(2 * RECOVERY_S) == [], "a slow network is not absent"
+
+    def train_without_one(self, number: int) -> None:
+        self.request(number)
+        self.draw(number)
+        for node in OTHER_PROPOSERS:
+            self.propose(number, node)
+
+    def report(self, **hospitals: str) -> None:
+        with self.database.write() as unit:
+            report = build_task_report(self, ABSENT, "ready", hospitals)
+            store_reports(unit, ABSENT, [report], self.time_unix_s)
+            unit.merge(Contact(ABSENT, self.time_unix_s, None))
+
+    def wait(self, seconds: int = 2 * GRACE_S) -> list[Phase]:
+        """Let time pass, and return all the phases that the hub has tried to end."""
+        for _ in range(0, seconds, 5):
+            self.time_unix_s += 5
+            self._absentees.run_once()
+        with self.database.read() as unit:
+            query = select(IntentRow).filter_by(kind="end_phase_early").order_by(IntentRow.id)
+            return [Phase(row.payload["phase"]) for row in unit.scalars(query)]
+
+
+@pytest.fixture
+def hub(tmp_path: Path) -> Iterator[Hub]:
+    hub = Hub(tmp_path)
+    yield hub
+    hub.database.close()
+
+
+def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
+    hub.start()
+    hub.readiness = Readiness(online=OTHERS)
+    assert hub.wait(GRACE_S) == []
+    assert hub.wait() == [Phase.TRAINING]
+    hub.open(1, OTHER_PROPOSERS)
+    hub.commit(1, OTHERS)
+    assert hub.wait(1) == [Phase.TRAINING, Phase.COMMITTING]
+    hub.attest(1, OTHERS)
+    assert hub.wait(1) == [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING]
+
+    hub.emit(events.PhaseEndedEarly(TASK, 1, Phase.ATTESTING))
+    hub.close(1, Phase.FINAL)
+    with hub.database.read() as unit:
+        state = unit[ProjectionRepository].round(TASK, 1)
+        assert state is not None
+        shown = {each.phase: each.reason for each in load_absences(unit, state) if each.node == ABSENT}
+        (notice,) = list_notices(Consortium(unit, hub), "https://hub.example.org", 300)
+    assert NAMES[ABSENT] in notice.text
+    assert shown == dict.fromkeys(("training", "committing", "attesting"), "not_connected")
+
+
+@pytest.mark.parametrize(
+    "state", ["approved paused", "refused", "ready policy_refused", "ready not_connected"]
+)
+def test_a_network_is_absent_once_none_of_its_hospitals_can_work(hub: Hub, state: str) -> None:
+    hub.start()
+    hub.report(east=state, west="ready")
+    assert hub.wait() == []
+    hub.report(east=state, west=state)
+    assert hub.wait() == [Phase.TRAINING]
+
+
+def test_an_outdated_report_excludes_nobody(hub: Hub) -> None:
+    hub.start()
+    hub.report(east="approved paused")
+    hub.time_unix_s += MAX_REPORT_AGE_S
+    assert hub.wait(2 * RECOVERY_S) == []
+
+
+def test_a_network_that_has_revoked_its_approval_is_absent(hub: Hub) -> None:
+    hub.start()
+    hub.emit(events.Revoked(TASK, ABSENT, 1, 0, "0x"))
+    assert hub.wait() == [Phase.TRAINING]
+
+
+def test_short_outages_and_a_failed_job_are_waited_for(hub: Hub) -> None:
+    hub.start()
+    hub.report(east="ready failed")
+    for online in (OTHERS, NAMES, OTHERS, NAMES):
+        hub.readiness = Readiness(online=online)
+        assert hub.wait(GRACE_S) == []
+
+
+def test_a_round_waits_if_too_few_would_remain(hub: Hub) -> None:
+    hub.start(min_seats=4)
+    hub.readiness = Readiness(online=OTHERS)
+    assert hub.wait() == []
+
+
+@pytest.mark.parametrize("outage", [None, Readiness(has_coordinator=False), Readiness(online=())])
+def test_nodes_get_time_to_reconnect_after_the_hubs_own_outage(hub: Hub, outage: Readiness | None) -> None:
+    hub.start()
+    if outage is None:
+        hub.time_unix_s += RECOVERY_S
+    else:
+        hub.readiness = outage
+        hub.wait()
+    hub.readiness = Readiness(online=OTHERS)
+    assert hub.wait(RECOVERY_S) == []
+    assert hub.wait() == [Phase.TRAINING]
+
+
+@pytest.mark.parametrize(("objection", "ended"), [(1, [Phase.REVEALING]), (-8_000_000, [])])
+def test_a_deciding_vote_is_waited_for(hub: Hub, objection: int, ended: list[Phase]) -> None:
+    hub.start()
+    hub.open(1, OTHER_PROPOSERS)
+    hub.commit(1)
+    hub.reveal(1, dict.fromkeys(OTHERS, (1, 1)) | {OTHERS[0]: (objection, objection)})
+    hub.readiness = Readiness(online=OTHERS)
+    assert hub.wait() == ended
+
+
+@pytest.mark.parametrize(("outcome", "ended"), [(Phase.FINAL, [Phase.TRAINING]), (Phase.ABORTED, [])])
+def test_the_next_round_waits_if_the_others_could_not_decide(
+    hub: Hub, outcome: Phase, ended: list[Phase]
+) -> None:
+    hub.start()
+    hub.emit(events.PhaseEndedEarly(TASK, 1, Phase.TRAINING))
+    hub.commit(1, OTHERS)
+    hub.reveal(1, dict.fromkeys(OTHERS, (1, 1)))
+    hub.close(1, outcome)
+    hub.train_without_one(2)
+    hub.readiness = Readiness(online=OTHERS)
+    assert hub.wait() == ended
