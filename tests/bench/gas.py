@@ -114,7 +114,7 @@ class Chain:
         name = struct["internalType"].removeprefix("struct ")
         message = keccak(keccak(text=f"{name}({named})") + encode(types, fields))
         kind = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
-        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="3"))
+        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="4"))
         chain_id = int(self.anvil.rpc("eth_chainId"), 16)
         where = encode(
             ["bytes32", "bytes32", "bytes32", "uint256", "address"],

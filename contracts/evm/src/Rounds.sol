@@ -20,7 +20,7 @@ import "./Types.sol";
 /// @title Rounds
 /// @notice The state machine of a round: it accepts the nodes' messages and moves through the phases.
 /// @dev `Seating` chooses the seats. `Settlement` computes the draw, the tally, the points and the faults.
-contract Rounds is IRounds, Governed, EIP712("Collegium", "3") {
+contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
     /// @inheritdoc IRounds
     IRegistry public immutable registry;
     /// @inheritdoc IRounds

@@ -9,7 +9,7 @@ import {IGoverned} from "./IGoverned.sol";
 /// @notice The consortium's membership. A node is identified by its account and belongs to one group permanently. A
 /// group shares one seat and one balance of points. Its owner is one of its nodes, initially the first.
 /// @dev Messages are signed by the node's account, not by its signing key (ECDSA or ERC-1271), and anyone may relay
-/// them. They share one nonce per node. EIP-712 domain: name `Collegium`, version `3`, this contract.
+/// them. They share one nonce per node. EIP-712 domain: name `Collegium`, version `4`, this contract.
 interface IRegistry is IGoverned {
     /// @notice Emitted when a node is admitted or re-admitted.
     /// @param node The node's account.

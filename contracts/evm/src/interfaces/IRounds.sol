@@ -11,7 +11,7 @@ import {ITasks} from "./ITasks.sol";
 
 /// @title IRounds
 /// @notice The rounds of all tasks: their phases, the nodes' messages, and the points and faults that follow.
-/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `3`, and this contract. The node's signing
+/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `4`, and this contract. The node's signing
 /// key signs them: an account, or an ERC-1271 contract that responds within 100,000 gas. Anyone may submit them.
 ///
 /// A phase accepts messages up to and including its deadline. `advance` ends it once all have arrived, or after the

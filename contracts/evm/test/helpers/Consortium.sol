@@ -397,7 +397,7 @@ contract Consortium {
     function typed(address verifier, string memory kind, bytes memory fields) public view returns (bytes32) {
         bytes32 domainType =
             keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)");
-        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("3"), block.chainid, verifier);
+        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("4"), block.chainid, verifier);
         bytes32 structHash = keccak256(abi.encodePacked(keccak256(bytes(kind)), fields));
         return keccak256(abi.encodePacked(hex"1901", keccak256(domain), structHash));
     }

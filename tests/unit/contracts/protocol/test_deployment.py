@@ -11,7 +11,10 @@ from contracts.protocol.abi import CONTRACT_VERSION, ContractName, load
 from contracts.protocol.deployment import Deployment, InvalidDeploymentError, OtherContractVersionError
 from contracts.protocol.invite import Invite
 
-BYTECODE_DIGESTS = {3: "0x4e7817ca39600a31290131c42607a05850310d9af3a8b040c1e3a5f1b278a8d3"}
+BYTECODE_DIGESTS = {
+    3: "0x4e7817ca39600a31290131c42607a05850310d9af3a8b040c1e3a5f1b278a8d3",
+    4: "0x94c020f3c40362a1f6bde5bcdcefce7359723e1ce539dee95a5cfd8efbd34a05",
+}
 """By contract version. Never change a released entry: the verifier would call its deployments forgeries."""
 FIELDS = {
     "contract_version": CONTRACT_VERSION,

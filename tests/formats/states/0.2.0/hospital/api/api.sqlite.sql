@@ -31,8 +31,8 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798843815,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'5e2488cf55e64492aabb809187f00447',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x7871944d20d2310a6c504a360cdaf6e436cf5e615a451c2fd7aaf17dd111a35b');
-INSERT INTO "audit_log" VALUES(2,1798843816,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'1747a8933e2448baa9e0a5f39f08f901',NULL,'0x7871944d20d2310a6c504a360cdaf6e436cf5e615a451c2fd7aaf17dd111a35b','0xafa6b8f9b50e1f9ab6c47e657b38fcc4da957d93716c0c51fc217601fc9c622a');
+INSERT INTO "audit_log" VALUES(1,1798845251,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'00309a719c6244c5a56676b79b7cb920',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x94a0a743f803741e711cfe190a37536e0550ccbffa86560069bbb3b6d0b3d017');
+INSERT INTO "audit_log" VALUES(2,1798845256,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'0e2ce8fed1294348a4e13552de202665',NULL,'0x94a0a743f803741e711cfe190a37536e0550ccbffa86560069bbb3b6d0b3d017','0xe977dc589b10e24bf8159e3495cb049ec16af9ea476704331721e595ec4de154');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -51,10 +51,10 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 DELETE FROM "sqlite_sequence";

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798843781,'the hub',NULL,1,'3f120723b1925518e5c482647dc61de275437303ab72e902fe0b034a9bd4b541','first admin','admin',NULL,NULL,1806619781,'[]');
-INSERT INTO "api_tokens" VALUES(1798843781,'the hub',NULL,2,'1a617cddd99b2f5f4a0da56ad430181a8de748fd4c9da7177d64f0532b079e77','first auditor','auditor',NULL,NULL,1806619781,'[]');
-INSERT INTO "api_tokens" VALUES(1798843781,'the hub',NULL,3,'0465929f4b20a4baaff9ece068c455f041d8014f2afe857284fbc398142c5434','coordinator','coordinator',NULL,NULL,1806619781,'[]');
+INSERT INTO "api_tokens" VALUES(1798845192,'the hub',NULL,1,'77aeaac7dabe631e4e8e27c347fdedc412d8bb6e89682038cdabb6aa1f6fed25','first admin','admin',NULL,NULL,1806621192,'[]');
+INSERT INTO "api_tokens" VALUES(1798845192,'the hub',NULL,2,'4428bdb4dc86c1024fb8a69d746e486c0c57cb6e5b31aae7b550b835b73d61fb','first auditor','auditor',NULL,NULL,1806621192,'[]');
+INSERT INTO "api_tokens" VALUES(1798845192,'the hub',NULL,3,'72df84814c699377eb84798da03168c3c08bb694da7496dc48b80f86d3945a2a','coordinator','coordinator',NULL,NULL,1806621192,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798843781,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'9346cb1942d44fddae5fa04359f92ae1',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xdcf9a15443637ecf138c5fb6a361dfbd8cf0896501daed9e1be013d4b226201a');
-INSERT INTO "audit_log" VALUES(2,1798843781,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'3483595c40214a1084ec826afdd4c76a',NULL,'0xdcf9a15443637ecf138c5fb6a361dfbd8cf0896501daed9e1be013d4b226201a','0x80d494cae7ca60dc4cd170d742eb8bc70fc1a09000e299aad9a0a74857a85d8a');
-INSERT INTO "audit_log" VALUES(3,1798843781,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'c4a18de198934297be9c62785f3dbb63',NULL,'0x80d494cae7ca60dc4cd170d742eb8bc70fc1a09000e299aad9a0a74857a85d8a','0xe3e6a77e3c4c93dc8997f8a42b1c343670f72f6a83525c2e695aa6137be92a9b');
-INSERT INTO "audit_log" VALUES(4,1798843781,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'0feb3da5dc0d436b986ff7022aabd842',NULL,'0xe3e6a77e3c4c93dc8997f8a42b1c343670f72f6a83525c2e695aa6137be92a9b','0x8db59610525c04dca39282710d3690a736e6e491de26796b573c49df51d1b459');
-INSERT INTO "audit_log" VALUES(5,1798843781,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'b79b4e7cb30941248410ea43a2c13c6e',NULL,'0x8db59610525c04dca39282710d3690a736e6e491de26796b573c49df51d1b459','0x42100a690c28e2dda00cbb61421bad391c12382339e321d10da2b005b0ca2587');
+INSERT INTO "audit_log" VALUES(1,1798845192,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'59a607bec00a4ff8b9f25035159970d2',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xb8eda16343c814bad7b0e72e1f815548e8d2e86e25b0fba3ddc90718b85ee6ac');
+INSERT INTO "audit_log" VALUES(2,1798845192,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'f60b67e61f4b4d4196cafdb726a98919',NULL,'0xb8eda16343c814bad7b0e72e1f815548e8d2e86e25b0fba3ddc90718b85ee6ac','0x2763f0b0f68b1a85b061f75ffa1ddfb0e1f9e802381e14d89e385f7a09e128e0');
+INSERT INTO "audit_log" VALUES(3,1798845192,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'b3c3115cc9454151abaebb92b64a3a4a',NULL,'0x2763f0b0f68b1a85b061f75ffa1ddfb0e1f9e802381e14d89e385f7a09e128e0','0xdbad212b1d4866d4f9ab71a2b6bcad7e36b173efa7aefd5acfcaa90c6281b38a');
+INSERT INTO "audit_log" VALUES(4,1798845192,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'1bdb9b4697f643328112f526f75d2408',NULL,'0xdbad212b1d4866d4f9ab71a2b6bcad7e36b173efa7aefd5acfcaa90c6281b38a','0x7a2600c539398186e71e8f052ab2b4a7b0cda84230ef89f189c3b13111278d2a');
+INSERT INTO "audit_log" VALUES(5,1798845193,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'98da27719e9f4aecb8527a31bfa8cca4',NULL,'0x7a2600c539398186e71e8f052ab2b4a7b0cda84230ef89f189c3b13111278d2a','0x3d62dc2393c21bc71252612ab5e575a8703f57ee5451028899c4250e60be7f56');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xb17e5346553f7aace44abfea812bd8218e190e8186dace94342b851ca32d6bf0');
-INSERT INTO "chain_blocks" VALUES(2,'0xef9e8d000120463b15f8a59bb6c9992b6d2b16445ba42d38b6e05f9664038c70');
-INSERT INTO "chain_blocks" VALUES(3,'0x3e80da8787f7032e87690a92bce48e7250b827cbfff703c0cf786e54fa857f6a');
-INSERT INTO "chain_blocks" VALUES(4,'0x236be18e3c9ad631c6de6c138cb52674cedac9c6c854963587976ab3df38e744');
-INSERT INTO "chain_blocks" VALUES(5,'0xe7841bbe95260322ec32509d1658930f36616edfbec96ba869e51d53cb7f6b81');
-INSERT INTO "chain_blocks" VALUES(6,'0xec9ad0ee5f4e719bfb14c4061ce6881a571f304a7142635c131c6b520a2a1f1c');
-INSERT INTO "chain_blocks" VALUES(7,'0x8b2014843dab834694a8bfa0082e9747d347f3649f45ca1a338ecb82a2b0f8c2');
-INSERT INTO "chain_blocks" VALUES(8,'0xc04f20e8d9d7c217edf5e122ef7a428269ca7f03052ce00e60855e5e601cd117');
+INSERT INTO "chain_blocks" VALUES(1,'0x215bfc32e4a266854efdaa8ea9557bd85b2f0c27e9878d846667bc84422e6699');
+INSERT INTO "chain_blocks" VALUES(2,'0x315f450441e9f57b1d53a9853ec717cace7db204ce8029d37d16d385e9dfc17b');
+INSERT INTO "chain_blocks" VALUES(3,'0x128b91eaaf70a7e5c122ed97169c4538336fd53047ab6ecc1750b762b59390be');
+INSERT INTO "chain_blocks" VALUES(4,'0xf8d03f39e013cdc186dc15c417acd568f8e12adbfdddf9ab3bcb2e39828e2209');
+INSERT INTO "chain_blocks" VALUES(5,'0x787b38faeba9dc978767e49161c61754eeeb1f1766a79a441ab50dbf58d8ee71');
+INSERT INTO "chain_blocks" VALUES(6,'0xc5881301237133d95fdfeca297bf2754e16ef73ea512c4c1d57423e759e7fcc1');
+INSERT INTO "chain_blocks" VALUES(7,'0xa256bd708770ea2fbb987e0cc8d098ae4b35898e594a76473a4325521ae8d6b3');
+INSERT INTO "chain_blocks" VALUES(8,'0x28ce01d8f2b25509e2f85a4a80b9f1e790d3caf26e37436667c605caf3e960b9');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xc04f20e8d9d7c217edf5e122ef7a428269ca7f03052ce00e60855e5e601cd117','0x8b2014843dab834694a8bfa0082e9747d347f3649f45ca1a338ecb82a2b0f8c2',1798843781,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x28ce01d8f2b25509e2f85a4a80b9f1e790d3caf26e37436667c605caf3e960b9','0xa256bd708770ea2fbb987e0cc8d098ae4b35898e594a76473a4325521ae8d6b3',1798845193,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x14ca4D176Cc5748E705a7039F8F9B06a6d7F6C27"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x0ad024d2278730433eA2334B27cd39620266F0D3"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -203,8 +203,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798843782,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798843782,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x14ca4D176Cc5748E705a7039F8F9B06a6d7F6C27"}');
+INSERT INTO "event_stream" VALUES(1,1798845193,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798845193,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x0ad024d2278730433eA2334B27cd39620266F0D3"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -475,23 +475,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
@@ -500,8 +500,8 @@ CREATE INDEX ix_evaluations_digest ON evaluations (digest);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 CREATE INDEX ix_webhook_deliveries_due ON webhook_deliveries (status, next_unix_s);
 DELETE FROM "sqlite_sequence";
