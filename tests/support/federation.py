@@ -144,9 +144,16 @@ class Federation:
 
     def find_job_process(self, name: str) -> int:
         """Return the process in which a kit runs its newest job."""
-        processes = map(psutil.Process, self.find_processes(name))
-        jobs = [each for each in processes if "tier_local.nvflare.job_process" in read_command_line(each)]
-        return max(jobs, key=psutil.Process.create_time).pid
+        return max(self.list_job_processes(name), key=psutil.Process.create_time).pid
+
+    def list_job_processes(self, name: str) -> list[psutil.Process]:
+        """Return the processes in which a kit runs jobs."""
+        jobs = []
+        for pid in self.find_processes(name):
+            with suppress(psutil.NoSuchProcess):
+                if "tier_local.nvflare.job_process" in read_command_line(process := psutil.Process(pid)):
+                    jobs.append(process)
+        return jobs
 
     def find_processes(self, name: str) -> list[int]:
         """All processes that serve a kit, the job's own included."""

@@ -120,6 +120,8 @@ def cold_start(federation: Federation) -> None:
             with suppress(InternalError, JobNotRunning):
                 session.abort_job(job_id)
         wait_until(lambda: not list_active_jobs(session), "all jobs end")
+    # A site that was frozen learns later that its job has ended, and reports progress until then.
+    wait_until(lambda: not any(map(federation.list_job_processes, SITES)), "the sites' jobs end")
 
 
 def list_active_jobs(session: Any) -> list[str]:
