@@ -25,8 +25,12 @@ from orchestrator.worker.reconciler.rules import PlannedCall
 from orchestrator.worker.reconciler.service import queue_call
 from orchestrator.worker.waits import HOSPITAL_PHASES, Readiness, find_reported_cause
 
-GRACE_S = 10
-"""How long a network must be known to be absent. Noticing that takes up to 45 s more."""
+GRACE_S = 25
+"""How long a network must be known to be absent. Noticing that a node is off takes up to 32 s more.
+
+Flower's heartbeats are up to 22.5 s apart. If the hub's own link fails, all nodes thus go offline before the
+first is left out. It also takes three of a node's reports in a row.
+"""
 RECOVERY_S = 60
 """Time for the nodes to reconnect and report again after an outage of the hub or the chain."""
 MAX_REPORT_AGE_S = 600
@@ -136,7 +140,9 @@ def _lacks_hospitals(report: NetworkTask) -> bool:
     # A hospital shows a failure until its retry has finished.
     may_be_retrying = any(each.obstacle == "failed" for each in report.hospitals.values())
     cause = find_reported_cause(report)
-    return cause == "server_unreachable" or (cause == "too_few_hospitals" and not may_be_retrying)
+    if cause == "too_few_hospitals":
+        return not may_be_retrying
+    return cause in ("server_unreachable", "hospitals_refused")
 
 
 def _awaits_only_absent(state: RoundState, absences: Mapping[str, _Absence], now_unix_s: int) -> bool:

@@ -22,6 +22,7 @@ from tests.support.dashboard_showcase import build_task_report
 
 ABSENT, *OTHER_PROPOSERS = PROPOSERS
 OTHERS = [node for node in NAMES if node != ABSENT]
+MAX_HEARTBEAT_INTERVAL_S = 23
 
 
 class Hub(Scenario):
@@ -139,6 +140,14 @@ def test_nodes_get_time_to_reconnect_after_the_hubs_own_outage(hub: Hub, outage:
     hub.readiness = Readiness(online=OTHERS)
     assert hub.wait(RECOVERY_S) == []
     assert hub.wait() == [Phase.TRAINING]
+
+
+def test_the_hubs_own_outage_excludes_nobody_although_heartbeats_expire_in_turn(hub: Hub) -> None:
+    hub.start()
+    hub.readiness = Readiness(online=OTHERS)
+    hub.wait(MAX_HEARTBEAT_INTERVAL_S)
+    hub.readiness = Readiness(online=())
+    assert hub.wait() == []
 
 
 @pytest.mark.parametrize(("objection", "ended"), [(1, [Phase.REVEALING]), (-8_000_000, [])])
