@@ -45,6 +45,7 @@ class Job(BaseModel):
         round_number: Position in the learning rate schedule; aborted rounds do not count.
         deadline_unix_s: When the job is aborted. Default: in one hour.
         purpose: Idempotency key. A deployed network resumes a job that differs only in its deadline.
+        concurrency_group: If set, a deployed network cancels the group's unfinished jobs to run this one.
         policy_digest: The network policy with which the task was approved on chain, if any. Hospitals
             refuse under any other.
         destination: Where the results go. Each hospital's policy must permit it.
@@ -60,6 +61,7 @@ class Job(BaseModel):
     round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)] = 1
     deadline_unix_s: float = Field(default_factory=lambda: time.time() + _DEFAULT_TIMEOUT_S)
     purpose: str = Field(default_factory=lambda: secrets.token_hex(16), pattern=r"^[A-Za-z0-9._:\-]{1,96}$")
+    concurrency_group: str | None = None
     policy_digest: Digest | None = None
     destination: Destination = "consortium"
     is_dry_run: bool = False

@@ -259,6 +259,8 @@ class Node:
             deadline_unix_s=work.deadline_unix_s,
             # Stable across retries, so that a job is never run twice.
             purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
+            # If the node was killed, the job of a phase that has ended since may still be running.
+            concurrency_group=f"{task}-{self._address}",
             round_number=work.schedule_round,
             policy_digest=self.chain.approved_policy_digest(task, self._address),
         )

@@ -145,7 +145,10 @@ class _RemoteJob:
             for index, chunk in enumerate(split_buffer(data, CHUNK_BYTES)):
                 check_deadline(self.job.deadline_unix_s)
                 self.dispatcher.upload(self.key, digest, index * CHUNK_BYTES, bytes(chunk))
-        return self.dispatcher.submit(self.key, self.job, self.roster, self.idle_timeout_s)
+        status = self.dispatcher.submit(self.key, self.job, self.roster, self.idle_timeout_s)
+        for name in status.superseded:
+            self._abort_standing_job(name)
+        return status
 
     def _wait(self, status: JobStatus) -> JobStatus:
         """Follow a job while it is starting or running. Aborts it if it is late or cannot start."""
@@ -158,7 +161,8 @@ class _RemoteJob:
                 if status.state == "starting":
                     self._start_standing_job(status.standing_job)
             except (DeadlineExceededError, JobFailedError):
-                self._abort(status.standing_job)
+                self.dispatcher.cancel(self.key)
+                self._abort_standing_job(status.standing_job)
                 raise
             if time.monotonic() >= keepalive_due_s:
                 self._find_standing_job(status.standing_job)
@@ -191,10 +195,9 @@ class _RemoteJob:
             return next(iter(self.session.list_jobs(submit_token=name)), None)
         return None
 
-    def _abort(self, name: str) -> None:
+    def _abort_standing_job(self, name: str) -> None:
         from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 
-        self.dispatcher.cancel(self.key)
         if (found := self._find_standing_job(name)) is not None:
             # Cancelling ends a running standing job. NVFlare reports an internal error if that happens first.
             with contextlib.suppress(JobNotRunning, InternalError):

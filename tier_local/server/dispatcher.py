@@ -56,6 +56,7 @@ class JobStatus(BaseModel):
         total: Number of replies that the whole job needs.
         outcome: Its metrics or the reason for its failure, once it has finished.
         result_bytes: Size of the trained adapter's file, or 0 if there is none.
+        superseded: Only from `submit`: the standing jobs that it has cancelled, which the node must abort.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -66,6 +67,7 @@ class JobStatus(BaseModel):
     total: int = 1
     outcome: Outcome | None = None
     result_bytes: int = 0
+    superseded: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -159,6 +161,8 @@ class Dispatcher:
     def submit(self, key: FileName, job: Job, roster: Roster, idle_timeout_s: float) -> JobStatus:
         """Start a job whose inputs have been uploaded, unless it is running or has succeeded.
 
+        That cancels the unfinished jobs of its `concurrency_group`.
+
         Args:
             key: The job.
             job: Its description.
@@ -171,13 +175,15 @@ class Dispatcher:
         folder = self._folder / key
         with self._changed:
             self._failures.pop(key, None)
-            if self._get_status(key).state == "unknown":
-                folder.mkdir(parents=True, exist_ok=True)
-                (folder / RESULT_FILE).unlink(missing_ok=True)
-                self._cancel_abandoned_jobs()
-                self._assign(SubmittedJob(key, job, roster, folder, idle_timeout_s))
-                self._delete_old_jobs()
-            return self._get_status(key)
+            if (status := self._get_status(key)).state != "unknown":
+                return status
+            folder.mkdir(parents=True, exist_ok=True)
+            (folder / RESULT_FILE).unlink(missing_ok=True)
+            superseded = self._cancel_group(job.concurrency_group)
+            self._cancel_abandoned_jobs()
+            self._assign(SubmittedJob(key, job, roster, folder, idle_timeout_s))
+            self._delete_old_jobs()
+            return self._get_status(key).model_copy(update={"superseded": superseded})
 
     def wait(self, key: FileName, known: JobStatus | None, timeout_s: float) -> JobStatus:
         """Return a job's status as soon as it changes (long polling).
@@ -286,9 +292,16 @@ class Dispatcher:
         self._standing[name] = _StandingJob(name, submitted, self._now_unix_s())
         self._make_room()
 
+    def _cancel_group(self, group: str | None) -> tuple[str, ...]:
+        """Cancel the unfinished jobs of a concurrency group, and return the names of their standing jobs."""
+        found = [each for each in self._list_busy() if group and each.latest.job.concurrency_group == group]
+        for standing in found:
+            self.cancel(standing.latest.key)
+        return tuple(each.name for each in found)
+
     def _cancel_abandoned_jobs(self) -> None:
         """Cancel overdue jobs whose standing job never started, as when their node was killed."""
-        for submitted in [each.latest for each in self._standing.values() if each.idle_since_unix_s is None]:
+        for submitted in [each.latest for each in self._list_busy()]:
             is_overdue = submitted.roster.reply_deadline_unix_s < self._now_unix_s()
             if is_overdue and self._get_status(submitted.key).state == "starting":
                 self.cancel(submitted.key)
@@ -302,9 +315,11 @@ class Dispatcher:
     def _list_idle(self) -> list[_StandingJob]:
         return [each for each in self._standing.values() if each.idle_since_unix_s is not None]
 
+    def _list_busy(self) -> list[_StandingJob]:
+        return [each for each in self._standing.values() if each.idle_since_unix_s is None]
+
     def _find(self, key: str) -> _StandingJob | None:
-        busy = (each for each in self._standing.values() if each.idle_since_unix_s is None)
-        return next((each for each in busy if each.latest.key == key), None)
+        return next((each for each in self._list_busy() if each.latest.key == key), None)
 
     def _get_status(self, key: str) -> JobStatus:
         if (standing := self._find(key)) is not None:

@@ -42,7 +42,7 @@ from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, s
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import build_final_model, changed
 from tier_local.data.records import TEST_FILE, read_records
-from tier_local.errors import InvalidInputError
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
 from tier_local.network import Network
@@ -546,6 +546,23 @@ def test_a_job_is_aborted_when_the_node_cancels_it(federation: Federation, tmp_p
         (tmp_path / CANCEL_FILE).touch()
         assert done.result().returncode == 4
         wait_until(lambda: not list_active_jobs(session), "all jobs end")
+
+
+def test_a_job_ends_the_one_that_a_killed_node_left_behind(federation: Federation, tmp_path: Path) -> None:
+    world, network = federation.world, Network.read(federation.network_file("deployed.json"))
+
+    def train(name: str) -> None:
+        spec = commands.read_spec(world.spec_file)
+        job, files = commands.describe_job("train", spec, world.initial_adapter_file, concurrency_group="1")
+        commands.train(network, job, files, tmp_path / name)
+
+    with ThreadPoolExecutor(1) as killed_node, federation.session() as session:
+        old = killed_node.submit(train, "old")
+        wait_until(lambda: bool(list_active_jobs(session)), "the job is submitted")
+        before = list_active_jobs(session)
+        train("new")
+        assert isinstance(old.exception(), JobFailedError)
+        wait_until(lambda: not any(each in before for each in list_active_jobs(session)), "the old job ends")
 
 
 def test_kit_cannot_be_served_twice_at_once(federation: Federation) -> None:

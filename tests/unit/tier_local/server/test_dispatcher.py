@@ -204,6 +204,18 @@ def test_a_finished_or_refused_task_holds_no_process(
     assert server.dispatcher.next_job(name, 0) == expected
 
 
+def test_a_job_cancels_only_the_unfinished_ones_of_its_own_group(server: Server) -> None:
+    def submit(key: str, group: str | None) -> JobStatus:
+        job = Job(kind="train", spec=make_spec(), parent_digest=ZERO_DIGEST, concurrency_group=group)
+        return server.dispatcher.submit(key, job, ROSTER, IDLE_TIMEOUT_S)
+
+    groups = {"old": "task-1", "other": "task-2", "first": None, "second": None}
+    names = {key: submit(key, group).standing_job for key, group in groups.items()}
+    assert submit("old", "task-1").superseded == ()
+    assert submit("new", "task-1").superseded == (names["old"],)
+    assert [key for key in (*groups, "new") if server.has_failed(key)] == ["old"]
+
+
 @pytest.mark.parametrize(("has_begun", "obstacle"), [(True, None), (False, "policy_refused")])
 def test_a_retry_that_is_cancelled_at_work_clears_a_refusal(
     server: Server, has_begun: bool, obstacle: str | None
