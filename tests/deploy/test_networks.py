@@ -266,7 +266,7 @@ def upgrade(deployed: Consortium) -> None:
             "deploy/" if role == "node" else "bash ~/collegium-hospital/",
         )
         assert machine.attempt(f"collegium {role} upgrade")[0] == 3, "it refuses while running"
-        machine.follow(MAINTENANCE_PAGE["upgrade"].replace("deploy/", installer), ROLE=role)
+        machine.follow(MAINTENANCE_PAGE["upgrade"].replace("deploy/", installer), ROLES=role)
 
 
 def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, tmp_path: Path) -> None:

@@ -146,6 +146,13 @@ def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:
     assert (read_property("ActiveState"), key.read_bytes()) == ({"active"}, before)
 
 
+def test_single_hospital_upgrades_both_roles(pilot: Pilot) -> None:
+    machine, upgrade = pilot["boreas"], Page("maintenance.md")["upgrade"]
+    machine.follow(upgrade.replace("deploy/install.sh", "true"), ROLES="node hospital")
+    assert wait_for(machine, "status", ".problems == []")["name"] == "boreas"
+    assert set(machine.run(f"systemctl is-active {SERVICES}").split()) == {"active"}
+
+
 def test_single_hospital_renews_its_key_with_an_invite(pilot: Pilot) -> None:
     machine = pilot["aurora"]
     old_key = wait_for(machine, "status", ".problems == []")["key_fingerprint"]
