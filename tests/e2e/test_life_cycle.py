@@ -126,7 +126,7 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def play_further_task(parties: Parties, folder: Path) -> int:
     """Take a private task from its draft to each hospital's export, and return the commands and calls used.
 
-    Each party learns what it needs from its own machine or from the hub. Polling is no step.
+    Each party learns what it needs from its own machine. Polling is no step.
     """
     hub, layout, steps = parties.hub, parties.hub.layout, count(1)
 
@@ -163,7 +163,7 @@ def play_further_task(parties: Parties, folder: Path) -> int:
         assert "adapter" in parties.list_sent(site, spec.digest)
         parties.wait_for("the model", partial(has_final_model, hospital, spec))
         next(steps)
-        parties.run(site, "personalize", spec.digest, f"--digest={hub.client.task(2).parent_digest}")
+        parties.run(site, "personalize", spec.digest)
         run_command("export", str(hospital.find_results(spec.digest)), str(folder / site), cache)
         assert list((folder / site).glob("*.onnx"))
     return next(steps) - 1

@@ -361,7 +361,10 @@ async def personalize_model(
     spec: OfferDep,
     hospital: HospitalDep,
     context: ContextDep,
-    model_digest: Annotated[Digest, Query(description="The final model's digest on the chain.")],
+    model_digest: Annotated[
+        Digest | None,
+        Query(description="The final model's digest on the chain. Default: trust the network's delivery."),
+    ] = None,
     rounds: Annotated[int | None, Query(ge=1, le=100_000, description="Default: as in the spec.")] = None,
 ) -> Job:
     """Fine-tune the delivered model, or one in the body, on the hospital's records. Nothing is sent."""
@@ -575,7 +578,7 @@ def _personalize(
     hospital: Hospital,
     spec: TaskSpec,
     file: Path,
-    digest: str,
+    digest: str | None,
     rounds: int | None,
     progress: ProgressCallback,
 ) -> None:

@@ -580,7 +580,10 @@ def personalize(
     model: Annotated[
         str, typer.Argument(help="The task's digest, or a folder with task.json and adapter.safetensors.")
     ],
-    digest: Annotated[str, typer.Option(help="The final model's digest on the chain.")],
+    digest: Annotated[
+        str | None,
+        typer.Option(help="The final model's digest on the chain. Default: trust your network's delivery."),
+    ] = None,
     rounds: Annotated[
         int | None, typer.Option(min=1, help="The task's rounds. Default: as in its spec.")
     ] = None,
@@ -599,7 +602,9 @@ def personalize(
         # Read the caller's files before root switches to the site's user.
         spec, shared = read_spec(Path(model, SPEC_FILE)), mmap_copy(Path(model, ADAPTER_FILE))
         hospital = open_hospital(config)
-    hospital.personalize(spec, shared, _parse_digest(digest), rounds, print_status)
+    hospital.personalize(
+        spec, shared, None if digest is None else _parse_digest(digest), rounds, print_status
+    )
     audit_command(hospital.file, f"personalize the model of task {spec.digest}")
     return _describe_comparison(hospital, spec.digest)
 

@@ -592,7 +592,7 @@ class Hospital:
         self,
         spec: TaskSpec,
         model: Buffer | None,
-        digest: str,
+        digest: str | None,
         rounds: int | None,
         progress: Callable[[str], None],
     ) -> Evaluation:
@@ -601,7 +601,8 @@ class Hospital:
         Args:
             spec: The task.
             model: The contents of the shared model's file. None uses the one that the network delivered.
-            digest: The digest that the chain has for that file.
+            digest: The digest that the chain has for that file. For the delivered model, None trusts the
+                network, whose digest the site has checked on arrival.
             rounds: Default: those of the task's privacy budget, its schedule or the default terms.
             progress: Receives a message every few seconds.
         """
@@ -609,6 +610,11 @@ class Hospital:
         if model is None:
             # A copy, because the site's jobs could change the file after it is checked.
             model = mmap_chunks(self._iter_final_model(spec))
+        elif digest is None:
+            raise InvalidInputError("a model that your network did not deliver needs its digest on the chain")
+        if digest is None:
+            digest = sha256_digest(model)
+            progress(f"using the delivered model {digest}, without comparing that digest with the chain's")
         shared, site = read_parent(spec, digest, model), self.settings.site_file()
         folder, sandbox = self._get_results_folder(spec.digest), build_site_profile(site)
         for path in (self.settings.kit, *sandbox.read, *sandbox.write):

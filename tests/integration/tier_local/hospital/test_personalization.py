@@ -84,6 +84,7 @@ def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: 
 
 
 def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task: DraftedTask) -> None:
+    site.run("personalize", task.folder, exit_code=2)
     site.run("personalize", task.folder, "--digest", task.spec.digest, exit_code=2)
     site.run("comparison", task.spec.digest, exit_code=2)
     result = site.run("personalize", task.folder, "--digest", task.spec.initial_adapter_digest, "--rounds", 1)
@@ -196,7 +197,7 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
     assert not folder.stat().st_mode & 0o077
 
 
-def test_a_delivered_model_needs_only_approval_and_its_digest(site: Site, task: DraftedTask) -> None:
+def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) -> None:
     outer = {"name": "momentum", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
     spec = changed(task.spec, outer_optimiser=outer)
     digest = sha256_digest(model := build_final_model(spec))
@@ -213,7 +214,7 @@ def test_a_delivered_model_needs_only_approval_and_its_digest(site: Site, task: 
     assert digest in str(site.run("final-model", spec.digest))
     site.run("final-model", task.spec.digest, exit_code=2)
     site.run("personalize", spec.digest, "--digest", spec.digest, exit_code=2)
-    site.run("personalize", spec.digest, "--digest", digest, "--rounds", 1)
+    site.run("personalize", spec.digest, "--rounds", 1)
     pause_site(site.hospital.file)
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.KILL_SWITCH
 
