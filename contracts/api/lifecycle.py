@@ -41,6 +41,7 @@ WaitCause = Literal[
     "too_few_networks",
     "refused",
     "hospitals_not_ready",
+    "hospitals_refused",
     "notice_period",
     "no_collateral",
     "no_gas",
@@ -48,6 +49,7 @@ WaitCause = Literal[
     "overdue",
     "scheduled",
     "not_connected",
+    "undelivered",
     "working",
 ]
 EXPECTED_CAUSES: tuple[WaitCause, ...] = ("working", "scheduled")
@@ -69,6 +71,7 @@ _CAUSES: dict[WaitCause, str] = {
     "too_few_networks": "has too few networks that take part",
     "refused": "has refused",
     "hospitals_not_ready": "has approved, and waits for its hospitals",
+    "hospitals_refused": "cannot take part, because hospitals that it needs have refused",
     "notice_period": "was admitted too recently to take part",
     "no_collateral": "has not deposited enough collateral",
     "no_gas": "cannot pay for a round's transactions",
@@ -76,6 +79,7 @@ _CAUSES: dict[WaitCause, str] = {
     "overdue": "is late with its next step",
     "scheduled": "has scheduled a later start",
     "not_connected": "cannot be reached",
+    "undelivered": "has not received the final model",
     "working": "is working",
 }
 

@@ -141,7 +141,7 @@ class TaskProgress(BaseModel):
                 )
                 for name, own in task.hospitals.items()
             ],
-            waits=[] if offer.is_over else [outage] if outage else list(offer.waits),
+            waits=[outage] if outage and not offer.is_over else list(offer.waits),
         )
 
 
@@ -317,7 +317,8 @@ class Node:
             waits = tuple(
                 each
                 for each in known.offer.waits
-                if not (is_decided and (each.name, each.cause) == (self.config.network_name, "decision"))
+                if known.offer.is_over == current.offer.is_over
+                and not (is_decided and (each.name, each.cause) == (self.config.network_name, "decision"))
             )
             current.name, current.hospitals = known.name, known.hospitals
             current.offer = current.offer.model_copy(update={"waits": waits})

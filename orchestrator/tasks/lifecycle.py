@@ -235,12 +235,13 @@ def _build_part(
         HospitalPartResponse(
             name=hospital,
             state=derive_state(each.decision, is_in_round=is_in_round, is_over=is_over),
-            obstacle=None if is_over else each.obstacle,
+            obstacle=None if is_over and each.obstacle != "undelivered" else each.obstacle,
             since_unix_s=each.since_unix_s,
         )
         for hospital, each in sorted(report.hospitals.items() if report else ())
     )
-    waits = report.waits if report and not is_over else ()
+    reported = report.waits if report else ()
+    waits = tuple(each for each in reported if not is_over or each.cause == "undelivered")
     return NetworkPartResponse(
         node=node, name=name, decision=decision, since_unix_s=since_unix_s, hospitals=hospitals, waits=waits
     )

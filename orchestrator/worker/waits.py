@@ -255,14 +255,14 @@ def _find_missing_seats(
     if len(able) >= task.terms.min_seats:
         return
     parts = [each for each in load_parts(unit, task) if nodes[each.node].group not in able]
-    willing = {nodes[each.node].group for each in parts if each.decision != "refused"}
+    willing = {nodes[each.node].group for each in parts if _find_refusal(each) is None}
     is_impossible = len(able) + len(willing) < task.terms.min_seats
     if is_impossible:
         yield _Found("council", "too_few_networks")
     for part in parts:
-        if part.decision == "refused":
+        if refusal := _find_refusal(part):
             if is_impossible:
-                yield _Found("network", "refused", part.node)
+                yield _Found("network", refusal, part.node)
         elif part.decision == "offered":
             yield _Found("network", "decision", part.node)
         elif cause := causes.get(part.node):
@@ -271,6 +271,13 @@ def _find_missing_seats(
             yield _Found("network", "not_connected", part.node)
         else:
             yield _Found("network", _find_unsigned_cause(part), part.node)
+
+
+def _find_refusal(part: NetworkPartResponse) -> WaitCause | None:
+    """Return whose refusal keeps a network out of a task: its operator's, or its hospitals'."""
+    if part.decision == "refused":
+        return "refused"
+    return "hospitals_refused" if _find_own_cause(part.waits) == "hospitals_refused" else None
 
 
 def _find_signed_cause(

@@ -1,8 +1,11 @@
-"""Retries of a node's background work."""
+"""Threads and retries for a node's background work."""
 
 import logging
+import queue
+import threading
 from collections import Counter
 from collections.abc import Callable
+from typing import NoReturn
 
 from collegium.client.errors import HubError
 from collegium.system.clock import Clock
@@ -12,6 +15,8 @@ from contracts.sanitize import sanitize_excerpt
 from tier_global.errors import InnerJobError, TierGlobalError
 
 EXPECTED_ERRORS = (HubError, TierGlobalError, ProtocolError, OSError)
+StartThread = Callable[[str, Callable[[], None]], None]
+"""The signature of `Threads.start`."""
 
 log = logging.getLogger("collegium.node")
 
@@ -19,6 +24,31 @@ log = logging.getLogger("collegium.node")
 def describe_error(error: Exception) -> str:
     """Return an error's text for the node's own log."""
     return sanitize_excerpt(error.detail if isinstance(error, InnerJobError) else str(error))
+
+
+class Threads:
+    """Named daemon threads, of which any can end the process by failing."""
+
+    def __init__(self) -> None:
+        self._threads: dict[str, threading.Thread] = {}
+        self._errors = queue.SimpleQueue[BaseException]()
+
+    def start(self, name: str, work: Callable[[], None]) -> None:
+        """Run `work` in a new thread, unless one with this name is still running."""
+
+        def run() -> None:
+            try:
+                work()
+            except BaseException as error:  # `raise_first_error` raises it.
+                self._errors.put(error)
+
+        if name not in self._threads or not self._threads[name].is_alive():
+            self._threads[name] = threading.Thread(target=run, name=name, daemon=True)
+            self._threads[name].start()
+
+    def raise_first_error(self) -> NoReturn:
+        """Wait until a thread fails, and raise its exception."""
+        raise self._errors.get()
 
 
 class Retries:

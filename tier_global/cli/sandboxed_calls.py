@@ -2,7 +2,7 @@
 
 A call reads what the network's server sends, so it must not have access to the node's key. A fork of the
 reporter would have that key in its memory. Calls are therefore forked from a helper process, which starts
-before the key is read and sleeps between them.
+before the key is read. Each has a connection of its own, so none waits for another.
 """
 
 import base64
@@ -13,6 +13,7 @@ import os
 import signal
 import socket
 import tempfile
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -34,6 +35,8 @@ from tier_global.node.inner import InnerBackend
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 _QUERY_TIMEOUT_S = 120.0
+_MAX_CONCURRENT_CALLS = 8
+"""Twice the jobs that a network's server runs at once. Each call is a process."""
 _OFFERS: TypeAdapter[tuple[Offer, ...]] = TypeAdapter(Offers)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -54,7 +57,7 @@ def open_network_query(config: NodeConfig) -> Iterator["NetworkQuery"]:
 
 @dataclass(frozen=True)
 class NetworkQuery:
-    """Sandboxed stand-ins for two methods of `InnerBackend`. They share a helper, so use one thread."""
+    """Sandboxed stand-ins for two methods of `InnerBackend`."""
 
     _call: Callable[[str | None, str], NetworkStatus | NetworkReports]
 
@@ -84,34 +87,49 @@ def open_sandboxed(
 ) -> Iterator[Callable[_P, _T]]:
     """Start a helper process, and yield a stand-in for a function of the inner tier and of JSON values.
 
-    Enter the block before reading any key. The stand-in raises ``InnerJobError`` if a call fails. If the
-    helper is dead or late, it raises ``SystemExit``: only a restarted process can fork one without the key.
+    Enter the block before reading any key. The stand-in is thread-safe, and raises ``InnerJobError`` if a
+    call fails. If the helper is dead or late, it raises ``SystemExit``: only a restarted process can fork one
+    without the key.
     """
     (ours, theirs), reporter = socket.socketpair(), os.getpid()
+    fork, slots = multiprocessing.get_context("fork"), threading.Semaphore(_MAX_CONCURRENT_CALLS)
 
     def serve() -> None:
         die_with_parent(reporter, signal.SIGKILL)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
+        ours.close()
         # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
         gc.freeze()
-        for line in theirs.makefile():
-            send_result(theirs, partial(run, *json.loads(line)), result_type)
+        while descriptors := socket.recv_fds(theirs, 1, 1)[1]:
+            with socket.socket(fileno=descriptors[0]) as connection:
+                # This also reaps the processes of earlier calls.
+                fork.Process(target=serve_call, args=(connection, os.getpid())).start()
+
+    def serve_call(connection: socket.socket, parent: int) -> None:
+        die_with_parent(parent, signal.SIGKILL)
+        # A sandboxed process must not be able to accept another call.
+        theirs.close()
+        send_result(connection, partial(run, *json.loads(connection.makefile().readline())), result_type)
 
     def run(arguments: list[Any], options: dict[str, Any]) -> _T:
         bound = partial(function, load_inner_backend(config), *arguments, **options)
         return _call_in_sandbox(config, bound, result_type, timeout_s)
 
     def call(*arguments: _P.args, **options: _P.kwargs) -> _T:
-        try:
-            ours.settimeout(2 * timeout_s)
-            ours.sendall(json.dumps([arguments, options]).encode() + b"\n")
-            # Tell a silent helper from one that reports a late job.
-            ours.recv(1, socket.MSG_PEEK)
-        except (ConnectionError, TimeoutError) as error:
-            raise SystemExit("the process that calls the inner tier does not respond") from error
-        return receive_result(ours, result_type, timeout_s)
+        connection, remote = socket.socketpair()
+        with slots, connection:
+            try:
+                with remote:
+                    socket.send_fds(ours, [b"c"], [remote.fileno()])
+                connection.settimeout(2 * timeout_s)
+                connection.sendall(json.dumps([arguments, options]).encode() + b"\n")
+                # Tell a silent helper from one that reports a late job.
+                connection.recv(1, socket.MSG_PEEK)
+            except (ConnectionError, TimeoutError) as error:
+                raise SystemExit("the process that calls the inner tier does not respond") from error
+            return receive_result(connection, result_type, timeout_s)
 
-    helper = multiprocessing.get_context("fork").Process(target=serve)
+    helper = fork.Process(target=serve)
     with theirs:
         helper.start()
     try:

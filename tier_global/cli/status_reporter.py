@@ -2,8 +2,6 @@
 
 import logging
 import math
-import queue
-import threading
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from pathlib import Path
@@ -21,7 +19,7 @@ from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, Si
 from contracts.protocol.terms import DAY_S
 from contracts.versions import NODE_MESSAGES
 from tier_global.cli.hub_link import HubLogin, open_operator_client, request_token
-from tier_global.cli.retries import EXPECTED_ERRORS, describe_error
+from tier_global.cli.retries import EXPECTED_ERRORS, Threads, describe_error
 from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
 from tier_global.cli.task_starter import open_task_starter
 from tier_global.cli.task_tracker import TaskTracker
@@ -159,7 +157,7 @@ def merge_heartbeats(
 
 def report_forever(config: NodeConfig) -> NoReturn:
     """Follow the tasks from their offer to their final model, and report the sites' status."""
-    clock, errors = Clock(), queue.SimpleQueue[BaseException]()
+    clock, threads = Clock(), Threads()
 
     def with_current_key() -> NodeConfig:
         # Read the settings again, because the key may have been rotated.
@@ -176,17 +174,14 @@ def report_forever(config: NodeConfig) -> NoReturn:
         run_in_sandbox(step, task, request_token(with_current_key()))
 
     def repeat(run_once: Callable[[], None], interval_s: float) -> None:
-        try:
-            while True:
-                run_once()
-                clock.sleep(interval_s)
-        except BaseException as error:  # The main thread raises it, so that the process is restarted.
-            errors.put(error)
+        while True:
+            run_once()
+            clock.sleep(interval_s)
 
     with (
         open_network_query(config) as network,
         open_sandboxed(config, run_step, TypeAdapter(None), 3 * MAX_JOB_S) as run_in_sandbox,
-        open_task_starter(config, with_current_key, clock) as starter,
+        open_task_starter(config, with_current_key, threads.start, clock) as starter,
     ):
         login = HubLogin(lambda: open_operator_client(with_current_key(), _HUB_TIMEOUT_S), clock)
         reporter = StatusReporter(config.address, network.status, config.state_folder, login, clock)
@@ -196,18 +191,16 @@ def report_forever(config: NodeConfig) -> NoReturn:
             config.address,
             cache(lambda: connect_chain(config)),
             {step: partial(start_step, step) for step, is_on in steps.items() if is_on},
+            tracker.awaits_delivery,
+            threads.start,
             clock,
         )
-        loops: list[tuple[Callable[[], None], float]] = [
-            (partial(_track_and_report, config, tracker, reporter, clock), 0),
-            (partial(starter.sign_due, tracker), _WAKE_INTERVAL_S),
-            (partial(starter.count_due, tracker), _WAKE_INTERVAL_S),
-        ]
+        threads.start("track", partial(_track_and_report, config, tracker, reporter, clock))
+        threads.start("start tasks", partial(repeat, partial(starter.run_once, tracker), _WAKE_INTERVAL_S))
         if any(steps.values()):
-            loops.append((scheduler.run_once, _TASK_POLL_INTERVAL_S))
-        for loop in loops:
-            threading.Thread(target=repeat, args=loop, daemon=True).start()
-        raise errors.get()
+            threads.start("end tasks", partial(repeat, scheduler.run_once, _TASK_POLL_INTERVAL_S))
+        # The node restarts this process.
+        threads.raise_first_error()
 
 
 def _track_and_report(

@@ -2,6 +2,7 @@
 
 import logging
 import tempfile
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -17,7 +18,7 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from tier_global.cli.hub_link import connect_hub, open_operator_client
 from tier_global.cli.membership import Member
-from tier_global.cli.retries import Retries
+from tier_global.cli.retries import Retries, StartThread
 from tier_global.cli.sandboxed_calls import open_sandboxed, require_type
 from tier_global.cli.task_tracker import TaskTracker
 from tier_global.errors import InnerJobError
@@ -25,8 +26,8 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.inner import InnerBackend
 
-_Step = Literal["dry_run", "read_policy"]
-_Result = NetworkPolicy | None
+_Step = Literal["dry_run", "read_policy", "count"]
+_Result = NetworkPolicy | DatasetStatistics | None
 _STEP_TIMEOUT_S = 4000.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 20.0, 300.0
 _APPROVAL_TTL_S = 600
@@ -41,13 +42,13 @@ log = logging.getLogger("collegium.node")
 class TaskStarter:
     """Signs the approvals and counts the templates that a `TaskTracker` finds due.
 
-    A count can take an hour, so `sign_due` and `count_due` belong in a thread each. Both log expected errors,
-    show them as waits, and retry with backoff.
+    Each task has a thread of its own, because a dry run can take minutes, and a count an hour. Expected
+    errors are logged, shown as waits, and retried with backoff.
 
     Args:
         load_config: Returns the node's settings, with its current key.
         run_step: Calls the inner tier with a step, a spec's JSON and the task's rounds.
-        count: Calls `InnerBackend.count` with a spec's JSON.
+        start_thread: Runs a task's work in the background.
         clock: The time source.
     """
 
@@ -55,36 +56,35 @@ class TaskStarter:
         self,
         load_config: Callable[[], NodeConfig],
         run_step: Callable[[_Step, str, int], _Result],
-        count: Callable[[str], DatasetStatistics],
+        start_thread: StartThread,
         clock: Clock,
     ) -> None:
-        self._load_config, self._run_step, self._count = load_config, run_step, count
+        self._load_config, self._run_step, self._start_thread = load_config, run_step, start_thread
         self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         self._counts: dict[str, DatasetStatistics] = {}
+        self._nonce_lock = threading.Lock()
+        """Held until a signed message is on chain, because the next one needs the next nonce."""
 
-    def sign_due(self, tracker: TaskTracker) -> None:
-        """Sign the approvals and revocations that are due, in turn, because each needs the next nonce."""
+    def run_once(self, tracker: TaskTracker) -> None:
+        """Start the approvals, revocations and counts that are due."""
         for each in tracker.tasks:
-            if (task := each.offer.task) is None:
-                continue
-            if tracker.must_revoke(each):
-                self._attempt(tracker, task, "revoke the approval of task", partial(self._revoke, task))
-            elif each.is_due:
-                self._attempt(tracker, task, "sign the approval of task", partial(self._sign, task))
-
-    def count_due(self, tracker: TaskTracker) -> None:
-        """Count the records for the templates that are due."""
-        for each in tracker.tasks:
-            spec = tracker.find_spec(each.offer.spec_digest)
-            if each.offer.task is None and each.is_due and spec is not None:
+            task, spec = each.offer.task, tracker.find_spec(each.offer.spec_digest)
+            if task is not None and tracker.must_revoke(each):
+                self._start(tracker, task, "revoke the approval of task", partial(self._revoke, task))
+            elif task is not None and each.is_due:
+                self._start(tracker, task, "sign the approval of task", partial(self._sign, task))
+            elif spec is not None and each.is_due:
                 work = partial(self._report_counts, spec)
-                self._attempt(tracker, each.key, "count the records for the template", work)
+                self._start(tracker, each.key, "count the records for the template", work)
 
-    def _attempt(self, tracker: TaskTracker, key: int | str, what: str, work: Callable[[], None]) -> None:
-        if self._retries.attempt(f"{what} {key}", work):
-            tracker.failed.discard(key)
-        else:
-            tracker.failed.add(key)
+    def _start(self, tracker: TaskTracker, key: int | str, what: str, work: Callable[[], None]) -> None:
+        def attempt() -> None:
+            if self._retries.attempt(f"{what} {key}", work):
+                tracker.failed.discard(key)
+            else:
+                tracker.failed.add(key)
+
+        self._start_thread(f"{what} {key}", attempt)
 
     def _sign(self, task: int) -> None:
         config = self._load_config()
@@ -97,12 +97,12 @@ class TaskStarter:
             self._run_step("dry_run", review.spec.canonical_bytes().decode(), review.terms.rounds)
             # A call of its own, in a process that the network's server has never talked to.
             policy = require_type(self._run_step("read_policy", "", 0), NetworkPolicy)
-            # The operator may have refused during the dry run.
-            if not decisions.is_approved(task, review.terms.digest):
-                return
-            member.approve(review, policy)
-            # The next approval needs the next nonce.
-            member.wait_for_approval(task)
+            with self._nonce_lock:
+                # The operator may have refused in the meantime.
+                if not decisions.is_approved(task, review.terms.digest):
+                    return
+                member.approve(review, policy)
+                member.wait_for_approval(task)
             log.info("signed the approval of task %d", task)
         decisions.mark_signed(task)
 
@@ -111,7 +111,8 @@ class TaskStarter:
             return
         member = Member(config, connect_hub(config), _APPROVAL_TTL_S)
         if member.address in member.chain.task(task).approved:
-            member.revoke(task)
+            with self._nonce_lock:
+                member.revoke(task)
             log.warning("revoked the approval of task %d, which reached the chain after its refusal", task)
 
     def _report_counts(self, spec: TaskSpec) -> None:
@@ -120,7 +121,9 @@ class TaskStarter:
             return
         # Counting again after the hub has failed would spend the hospitals' budgets again.
         if digest not in self._counts:
-            self._counts[digest] = self._count(spec.canonical_bytes().decode())
+            self._counts[digest] = require_type(
+                self._run_step("count", spec.canonical_bytes().decode(), 0), DatasetStatistics
+            )
         # The operator may have refused during the count.
         if decisions.read(digest) is not None:
             return
@@ -133,25 +136,19 @@ class TaskStarter:
 
 @contextmanager
 def open_task_starter(
-    config: NodeConfig, load_config: Callable[[], NodeConfig], clock: Clock
+    config: NodeConfig, load_config: Callable[[], NodeConfig], start_thread: StartThread, clock: Clock
 ) -> Iterator[TaskStarter]:
     """Yield a `TaskStarter` that calls the inner tier in a sandbox. Enter it before reading any key."""
-    # A helper serves one call at a time.
-    with (
-        open_sandboxed(config, _count, TypeAdapter(DatasetStatistics), _STEP_TIMEOUT_S) as count,
-        open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_step,
-    ):
-        yield TaskStarter(load_config, run_step, count, clock)
-
-
-def _count(backend: InnerBackend, spec_text: str) -> DatasetStatistics:
-    return backend.count(TaskSpec.parse(spec_text.encode()))
+    with open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_step:
+        yield TaskStarter(load_config, run_step, start_thread, clock)
 
 
 def _run_step(backend: InnerBackend, step: _Step, spec_text: str, rounds: int) -> _Result:
     if step == "read_policy":
         return backend.network_policy()
     spec = TaskSpec.parse(spec_text.encode())
+    if step == "count":
+        return backend.count(spec)
     with tempfile.TemporaryDirectory() as folder:
         checks = backend.checks(spec, Path(folder), must_run=True, rounds=rounds)
     if not all_pass(checks):

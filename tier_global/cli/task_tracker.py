@@ -21,11 +21,13 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_global.cli.hub_link import HubLogin
 from tier_global.cli.retries import EXPECTED_ERRORS, describe_error
+from tier_global.cli.validation import has_final_model, read_delivered
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions, OperatorDecision
 from tier_global.node.lifecycle import (
     TaskList,
     TrackedTask,
+    assess_delivery,
     assess_network,
     describe_task,
     merge_reports,
@@ -39,6 +41,7 @@ _MAX_TEMPLATES = 8
 _REPORTED_CAUSES: tuple[WaitCause, ...] = (
     "decision",
     "hospitals_not_ready",
+    "hospitals_refused",
     "too_few_hospitals",
     "server_unreachable",
 )
@@ -94,6 +97,12 @@ class TaskTracker:
         said = self._said.get(task.offer.task or 0)
         is_signed = task.decision == "ready" and not task.offer.is_over
         return is_signed and said is not None and said.status == "refused"
+
+    def awaits_delivery(self, task: int) -> bool:
+        """Return whether a hospital that has approved a finished task still lacks its model."""
+        return any(
+            each.key == task and wait.cause == "undelivered" for each in self.tasks for wait in each.own_waits
+        )
 
     def run_once(self) -> None:
         """Update the list, give the hospitals the offers, and store it. A party that fails becomes a wait."""
@@ -282,7 +291,7 @@ class TaskTracker:
 
     def _add_waits(self, task: TrackedTask) -> TrackedTask:
         if task.offer.is_over:
-            return task
+            return self._add_delivery(task)
         earlier = next((each for each in self.tasks if each.key == task.key), None)
         own = [*task.own_waits, *(wait for file, wait in self._outages if file in (None, *task.offer.files))]
         if task.is_due or self.must_revoke(task):
@@ -296,3 +305,10 @@ class TaskTracker:
         ]
         offer = task.offer.model_copy(update={"waits": merge_waits([*own_waits, *others])})
         return task.model_copy(update={"offer": offer, "own_waits": own_waits})
+
+    def _add_delivery(self, task: TrackedTask) -> TrackedTask:
+        config, number = self._config, task.offer.task or 0
+        view = self._views.get(number)
+        if view is None or not (config.delivers_models and has_final_model(view, config.address)):
+            return task
+        return assess_delivery(task, read_delivered(config, number, view), view.ended_unix_s)

@@ -3,10 +3,10 @@
 import logging
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -15,7 +15,7 @@ from pydantic import TypeAdapter
 from collegium.client.api import Client
 from collegium.machine.errors import ConflictError
 from collegium.system.clock import Clock
-from collegium.system.files import atomic_write, locked_folder
+from collegium.system.files import atomic_write, locked_folder, read_untrusted_file
 from contracts.job import Job
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S
@@ -24,7 +24,7 @@ from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.validation.statistics import NetworkValidation
 from tier_global.cli.hub_link import connect_hub, verify_model
-from tier_global.cli.retries import Retries
+from tier_global.cli.retries import Retries, StartThread
 from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport, connect_chain
@@ -34,7 +34,7 @@ from tier_global.rounds.files import RoundFiles
 
 MAX_JOB_S = DAY_S
 RETRY_DAYS = 7
-"""The retry period of a validation or delivery, from the task's end."""
+"""The retry period of a validation, from the task's end. A delivery goes on while a hospital awaits it."""
 _MIN_JOB_S = 3600
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 60.0, 3600.0
 _REPORTS_FOLDER = "validations"
@@ -96,8 +96,19 @@ def deliver_model(config: NodeConfig, backend: InnerBackend, task: int, token: s
         HubError: The model cannot be downloaded.
     """
     state = connect_chain(config).task(task)
-    with locked_folder(folder := _make_folder(config, task)):
-        _deliver(backend, state, folder, _download_model(config, task, state, token))
+    with locked_folder(_make_folder(config, task)):
+        _deliver(config, backend, task, state, _download_model(config, task, state, token))
+
+
+def read_delivered(config: NodeConfig, task: int, state: TaskView) -> set[str]:
+    """Return the hospitals that need no delivery of a task's model. If that is unknown, all need one."""
+    with suppress(OSError, ValueError):
+        return _SITE_NAMES.validate_json(read_untrusted_file(_get_delivered_file(config, task, state)))
+    return set()
+
+
+def _get_delivered_file(config: NodeConfig, task: int, state: TaskView) -> Path:
+    return config.state_folder / _REPORTS_FOLDER / str(task) / f"{state.parent_digest}.delivered"
 
 
 def _rewind(chain: JsonRpcChainView, task: int, state: TaskView, round_number: int) -> TaskView:
@@ -113,13 +124,13 @@ def _rewind(chain: JsonRpcChainView, task: int, state: TaskView, round_number: i
 
 
 def _deliver(
+    config: NodeConfig,
     backend: InnerBackend,
+    task: int,
     state: TaskView,
-    folder: Path,
     download: AbstractContextManager[tuple[TaskSpec, Path]],
 ) -> None:
-    file = folder / f"{state.parent_digest}.delivered"
-    done = _SITE_NAMES.validate_json(file.read_bytes()) if file.exists() else set()
+    file, done = _get_delivered_file(config, task, state), read_delivered(config, task, state)
     sites = [each for each in backend.status().sites if each.name not in done]
     missing = asked = {each.name for each in sites}
     # A job without a connected site would wait until its deadline.
@@ -160,7 +171,8 @@ def _compute_deadline(state: TaskView) -> float:
     return time.time() + min(max(_MIN_JOB_S, state.terms.committing_s), MAX_JOB_S)
 
 
-def _has_final_model(state: TaskView, node: str) -> bool:
+def has_final_model(state: TaskView, node: str) -> bool:
+    """Return whether a task that this node has approved has ended with a trained model."""
     return (
         state.is_over and node in state.approved and state.parent_digest != state.terms.initial_adapter_digest
     )
@@ -175,10 +187,10 @@ def _run_job(
     earlier: NetworkValidation | None,
 ) -> NetworkValidation:
     with _download_model(config, task, state, token) as (spec, model):
-        if config.delivers_models and _has_final_model(state, config.address):
+        if config.delivers_models and has_final_model(state, config.address):
             # Delivering now saves a second download and a second standing job.
             try:
-                _deliver(backend, state, _make_folder(config, task), nullcontext((spec, model)))
+                _deliver(config, backend, task, state, nullcontext((spec, model)))
             except InnerJobError as error:
                 log.warning(
                     "could not deliver the model of task %d: %s", task, sanitize_excerpt(error.detail)
@@ -205,10 +217,14 @@ def _count_cohort_sites(report: NetworkValidation) -> int:
 class TaskEndScheduler:
     """Runs some steps for every task that the node approved, when the task ends with a trained model.
 
+    Each task has a thread of its own, because a validation can wait for a GPU for hours.
+
     Args:
         node: The node's address.
         connect: Returns the view of the chain.
         steps: Functions of a task's number, by verb. Each is retried on its own. A restart repeats them.
+        awaits_delivery: Given a task's number, returns whether a hospital still lacks its model.
+        start_thread: Runs a task's steps in the background.
         clock: The time source.
     """
 
@@ -217,31 +233,41 @@ class TaskEndScheduler:
         node: str,
         connect: Callable[[], JsonRpcChainView],
         steps: Mapping[str, Callable[[int], None]],
+        awaits_delivery: Callable[[int], bool],
+        start_thread: StartThread,
         clock: Clock,
     ) -> None:
         self._node, self._connect, self._steps, self._clock = node, connect, steps, clock
+        self._awaits_delivery, self._start_thread = awaits_delivery, start_thread
+        self._states: dict[int, TaskView] = {}
         self._finished: set[tuple[str, int]] = set()
         self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
 
     def run_once(self) -> None:
-        """Run the steps that are due. Expected errors are logged, and retried with backoff."""
-        self._retries.attempt("list the finished tasks", self._check_tasks)
+        """Start the steps that are due. Expected errors are logged, and retried with backoff."""
+        self._retries.attempt("list the finished tasks", self._read_tasks)
+        for task in self._states:
+            if steps := [step for step in self._steps if self._is_due(step, task)]:
+                self._start_thread(f"end task {task}", partial(self._attempt, steps, task))
 
-    def _check_tasks(self) -> None:
-        read_task = cache(self._connect().task)
-        for task in range(1, self._connect().read(int, "Tasks", "taskCount") + 1):
-            for step in self._steps:
-                if (step, task) not in self._finished:
-                    self._retries.attempt(
-                        f"{step} task {task}", partial(self._check_task, step, task, read_task)
-                    )
+    def _read_tasks(self) -> None:
+        chain = self._connect()
+        for task in range(1, chain.read(int, "Tasks", "taskCount") + 1):
+            if task not in self._states or not self._states[task].is_over:
+                self._states[task] = chain.task(task)
 
-    def _check_task(self, step: str, task: int, read_task: Callable[[int], TaskView]) -> None:
-        if not (state := read_task(task)).is_over:
-            return
+    def _is_due(self, step: str, task: int) -> bool:
+        if (step, task) in self._finished or not has_final_model(state := self._states[task], self._node):
+            return False
         is_recent = self._clock.now_unix_s() < state.ended_unix_s + RETRY_DAYS * DAY_S
-        if is_recent and _has_final_model(state, self._node):
-            log.info("%s the model of task %d: started", step, task)
-            self._steps[step](task)
-            log.info("%s the model of task %d: done", step, task)
+        return is_recent or (step == "deliver" and self._awaits_delivery(task))
+
+    def _attempt(self, steps: Sequence[str], task: int) -> None:
+        for step in steps:
+            self._retries.attempt(f"{step} task {task}", partial(self._run_step, step, task))
+
+    def _run_step(self, step: str, task: int) -> None:
+        log.info("%s the model of task %d: started", step, task)
+        self._steps[step](task)
+        log.info("%s the model of task %d: done", step, task)
         self._finished.add((step, task))

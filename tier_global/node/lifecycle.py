@@ -1,6 +1,6 @@
 """A task's life cycle within a network: for whom it waits, and when the node signs. The rules are pure."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -157,11 +157,13 @@ def assess_network(
     """
     if task.offer.is_over:
         return task
-    hospitals = {
+    asked = {
         site: own
         for site, own in task.hospitals.items()
-        if site in network.training_sites and own.decision != "refused" and own.obstacle != "statistics_only"
+        if site in network.training_sites and own.obstacle != "statistics_only"
     }
+    refusers = {site: own for site, own in asked.items() if own.decision == "refused"}
+    hospitals = {site: own for site, own in asked.items() if site not in refusers}
     ready = [own for own in hospitals.values() if own.decision == "ready"]
     has_quorum = sum(own.obstacle != "not_connected" for own in ready) >= min_sites
     is_blocked = sum(own.obstacle is None for own in ready) < min_sites
@@ -172,6 +174,12 @@ def assess_network(
         def wait(cause: WaitCause, since_unix_s: int = now_unix_s) -> Wait:
             return Wait(party="network", name=name, cause=cause, since_unix_s=since_unix_s)
 
+        if len(hospitals) < min_sites <= len(hospitals) + len(refusers):
+            # Nobody else's decision can help.
+            yield wait("hospitals_refused")
+            for site, own in refusers.items():
+                yield Wait(party="hospital", name=site, cause="refused", since_unix_s=own.since_unix_s)
+            return
         if task.decision == "offered":
             yield wait("decision", task.since_unix_s)
         if network.reports is None:
@@ -189,6 +197,26 @@ def assess_network(
 
     is_due = task.decision == "approved" and network.reports is not None and has_quorum and has_waited
     return task.model_copy(update={"own_waits": tuple(iter_waits()), "is_due": is_due})
+
+
+def assess_delivery(task: TrackedTask, delivered: Collection[str], ended_unix_s: int) -> TrackedTask:
+    """Return a finished task with a wait for each hospital that has approved it, but lacks its model.
+
+    Args:
+        task: The task, with its hospitals' last reports.
+        delivered: The hospitals that need no further delivery.
+        ended_unix_s: When the task ended.
+    """
+    missing = {
+        site: Participation(decision=own.decision, obstacle="undelivered", since_unix_s=ended_unix_s)
+        for site, own in task.hospitals.items()
+        if own.decision in ("approved", "ready") and site not in delivered
+    }
+    waits = tuple(
+        Wait(party="hospital", name=site, cause="undelivered", since_unix_s=ended_unix_s) for site in missing
+    )
+    offer = task.offer.model_copy(update={"waits": waits})
+    return task.model_copy(update={"offer": offer, "hospitals": task.hospitals | missing, "own_waits": waits})
 
 
 def _is_awaited(own: Participation, offer: Offer, now_unix_s: int) -> bool:

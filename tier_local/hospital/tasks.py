@@ -6,6 +6,7 @@ from pydantic import BaseModel
 
 from contracts.api.lifecycle import Offer, Participation, TaskState, Wait, WaitCause, derive_state
 from contracts.task import TaskSpec
+from tier_local.site.final_models import has_final_model
 from tier_local.site.offers import MAX_SILENCE_S, Assessment, InboxState, assess_task
 from tier_local.site.policy.schema import Grant, Policy
 from tier_local.site.settings import SiteFile
@@ -59,6 +60,9 @@ class TaskView:
             own, remedy = failure.model_copy(update={"decision": "ready"}), "the site's log has the cause"
         if offer and not is_over and own.decision != "refused" and (lost := self._find_disconnection()):
             own = own.model_copy(update={"obstacle": lost.cause, "since_unix_s": lost.since_unix_s})
+        if offer and is_over and (undelivered := self._find_undelivered(offer)):
+            own = own.model_copy(update={"obstacle": "undelivered", "since_unix_s": undelivered.since_unix_s})
+            remedy = "the site must be running, not paused, within its hours, and have free disk space"
         state = derive_state(own.decision, is_in_round=round_number > 0, is_over=is_over)
         return TaskSummary(
             digest=digest,
@@ -71,7 +75,7 @@ class TaskView:
             obstacle=own.obstacle,
             remedy=remedy,
             since_unix_s=own.since_unix_s,
-            waits=self._list_waits(offer, own) if offer and state not in ("refused", "finished") else [],
+            waits=self._list_waits(offer, own) if offer and state != "refused" else [],
             grant=self.policy.grants.get(digest),
         )
 
@@ -81,7 +85,16 @@ class TaskView:
             return None
         return Wait(party="hospital", name=self.site.site, cause="not_connected", since_unix_s=contact_unix_s)
 
+    def _find_undelivered(self, offer: Offer) -> Wait | None:
+        digest = offer.spec_digest
+        if digest not in self.policy.grants or has_final_model(self.site.state_folder, digest):
+            return None
+        own = ("hospital", self.site.site, "undelivered")
+        return next((each for each in offer.waits if (each.party, each.name, each.cause) == own), None)
+
     def _list_waits(self, offer: Offer, own: Participation) -> list[Wait]:
+        if offer.is_over:
+            return list(filter(None, [self._find_undelivered(offer)]))
         if lost := self._find_disconnection():
             if self.is_site_running:
                 return [Wait(party="network", cause="not_connected", since_unix_s=lost.since_unix_s)]

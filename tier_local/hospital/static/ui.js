@@ -40,6 +40,7 @@ const CAUSES = {
   server_unreachable: "cannot reach its own server",
   too_few_hospitals: "has too few hospitals that are ready",
   hospitals_not_ready: "has approved, and waits for its hospitals",
+  hospitals_refused: "cannot take part, because hospitals that it needs have refused",
   too_few_networks: "has too few networks that take part",
   refused: "has refused",
   notice_period: "was admitted too recently to take part",
@@ -49,6 +50,7 @@ const CAUSES = {
   overdue: "is late with its next step",
   scheduled: "has scheduled a later start",
   not_connected: "cannot be reached",
+  undelivered: "has not received the final model",
   working: "is working",
 };
 const capitalize = (text) => text[0].toUpperCase() + text.slice(1);

@@ -1,10 +1,10 @@
 """A node with its built-in inner tier: loading, errors, and sandboxed status queries."""
 
 import multiprocessing
+import queue
 import socket
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -19,10 +19,12 @@ from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from contracts.task import TaskSpec
 from deploy.node.inner_backend import LocalTierBackend
+from tests.support.flower_rig import until
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.node_settings import set_settings
 from tests.support.protocol_examples import TERMS
 from tier_global.cli import task_starter
+from tier_global.cli.retries import Threads
 from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.config import NodeConfig
@@ -106,41 +108,40 @@ def test_a_status_query_finds_the_key_neither_in_memory_nor_on_disk(
     assert "PermissionError" in failure.value.detail
 
 
-def test_a_task_is_signed_while_a_template_is_counted(
+def test_a_task_is_signed_during_a_count_and_another_tasks_dry_run(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    spec, (ours, theirs), member = TaskSpec.parse(SPEC_BYTES), socket.socketpair(), Mock()
+    spec, signed = TaskSpec.parse(SPEC_BYTES), queue.SimpleQueue[int]()
+    (ours, theirs), member = socket.socketpair(), Mock()
 
-    def count(*_: object) -> None:
-        theirs.send(b"s")
-        theirs.recv(1)
+    def block(*_: object, rounds: int = 1, **__: object) -> list[object]:
+        if rounds == 1:
+            theirs.recv(1)
+        return []
 
-    member.chain.task().approved, member.review_task.return_value = (
-        (),
-        SimpleNamespace(spec=spec, terms=TERMS),
+    member.chain.task().approved, member.wait_for_approval = (), signed.put
+    member.review_task = lambda task, _: SimpleNamespace(
+        spec=spec, terms=SimpleNamespace(rounds=task, digest=TERMS.digest)
     )
-    monkeypatch.setattr(LocalTierBackend, "count", count)
-    monkeypatch.setattr(LocalTierBackend, "checks", Mock(return_value=[]))
+    monkeypatch.setattr(LocalTierBackend, "count", block)
+    monkeypatch.setattr(LocalTierBackend, "checks", block)
     monkeypatch.setattr(task_starter, "Member", lambda *_: member)
     monkeypatch.setattr(task_starter, "connect_hub", Mock())
-    Decisions(config.file).write(1, "approved", TERMS.digest)
-    offers = [Offer(spec_digest=spec.digest, task=task) for task in (None, 1)]
+    for task in (1, 2):
+        Decisions(config.file).write(task, "approved", TERMS.digest)
+    offers = [Offer(spec_digest=spec.digest, task=task) for task in (None, 1, 2)]
     tasks = [TrackedTask(offer=each, decision="approved", since_unix_s=0, is_due=True) for each in offers]
     tracker = Mock(tasks=tasks, failed=set(), must_revoke=lambda _: False, find_spec=lambda _: spec)
-    ours.settimeout(60)
     with (
         ours,
         theirs,
-        ThreadPoolExecutor() as pool,
-        task_starter.open_task_starter(config, lambda: config, Clock()) as starter,
+        task_starter.open_task_starter(config, lambda: config, Threads().start, Clock()) as starter,
     ):
-        counting = pool.submit(starter.count_due, tracker)
-        ours.recv(1)
-        pool.submit(starter.sign_due, tracker).result(60)
-        assert (member.approve.called, counting.done()) == (True, False)
-        ours.send(b"e")
-        counting.result(60)
-    assert tracker.failed == {spec.digest}
+        starter.run_once(tracker)
+        assert signed.get(timeout=60) == 2
+        ours.send(b"go")
+        assert signed.get(timeout=60) == 1
+        until(lambda: tracker.failed == {spec.digest}, 60, "the count to fail, because it has no result")
 
 
 def test_a_late_job_does_not_end_the_reporter(config: NodeConfig) -> None:

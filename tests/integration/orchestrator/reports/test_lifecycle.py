@@ -80,6 +80,14 @@ def hub(scenario: Scenario) -> Hub:
     return Hub(scenario, create_test_app(scenario))
 
 
+@pytest.mark.parametrize("decision", ["offered", "approved"])
+def test_a_hospitals_refusal_is_not_shown_as_silence(scenario: Scenario, hub: Hub, decision: str) -> None:
+    scenario.set_up_task(approved=(AARE, BIRS, CASSARATE), min_seats=4)
+    refusal = {"party": "network", "cause": "hospitals_refused", "since_unix_s": 1}
+    hub.report(DOUBS, decision, {"East": "refused"}, waits=[refusal])
+    assert hub.waits() == {"council too_few_networks", "Doubs hospitals_refused"}
+
+
 def test_each_network_is_awaited_for_its_own_reason_until_enough_have_signed(
     scenario: Scenario, hub: Hub
 ) -> None:

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from collegium.system.clock import Clock
-from contracts.api.lifecycle import HospitalReports, NetworkReports
+from contracts.api.lifecycle import HospitalReports, NetworkReports, Participation, Wait
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.views import TaskView
 from tests.support.node_settings import set_settings
@@ -37,9 +37,9 @@ class Node:
             Decisions(self.config.file),
             replace(VIEW, approved=(self.config.address,)),
         )
-        self.chain = Mock(read=lambda *_: 1)
+        self.chain, self.network = Mock(read=lambda *_: 1), NETWORK
         login = HubLogin(Mock(side_effect=SetupError("no hub")), Clock())
-        self.tracker = TaskTracker(self.config, lambda: self.chain, login, lambda *_: NETWORK, Clock())
+        self.tracker = TaskTracker(self.config, lambda: self.chain, login, lambda *_: self.network, Clock())
 
     def track(self, read_view: Callable[[int], TaskView]) -> str:
         self.chain.task = read_view
@@ -78,8 +78,32 @@ def test_an_approval_that_the_hub_relays_after_a_refusal_is_revoked(
     member = Mock(address=node.config.address, chain=node.chain)
     monkeypatch.setattr(task_starter, "Member", lambda *_: member)
     monkeypatch.setattr(task_starter, "connect_hub", Mock())
-    task_starter.TaskStarter(lambda: node.config, Mock(), Mock(), Clock()).sign_due(node.tracker)
+    starter = task_starter.TaskStarter(lambda: node.config, Mock(), lambda _, work: work(), Clock())
+    starter.run_once(node.tracker)
     assert member.revoke.called == is_refused
+
+
+def test_a_finished_task_waits_for_the_hospitals_that_lack_its_model(node: Node) -> None:
+    decisions = {"has": "ready", "lacks": "ready", "refuses": "refused", "silent": "offered"}
+    sites = {
+        name: {TERMS.spec_digest: Participation(decision=each, since_unix_s=1)}
+        for name, each in decisions.items()
+    }
+    node.network = NETWORK.model_copy(update={"sites": tuple(sites), "reports": HospitalReports(sites=sites)})
+    ended = replace(node.signed, ended_unix_s=9, parent_digest="trained")
+    (file := node.config.state_folder / "validations/1/trained.delivered").parent.mkdir(parents=True)
+    file.write_text('["has"]')
+    node.track(lambda _: ended)
+    (task,) = node.tracker.tasks
+    expected = Wait(party="hospital", name="lacks", cause="undelivered", since_unix_s=9)
+    assert task.offer.waits == task.to_report().waits == (expected,)
+    assert node.tracker.awaits_delivery(1)
+
+    file.write_text('["has", "lacks"]')
+    node.track(lambda _: ended)
+    (task,) = node.tracker.tasks
+    assert (task.offer.waits, task.hospitals["lacks"].obstacle) == ((), None)
+    assert not node.tracker.awaits_delivery(1)
 
 
 def test_leaving_ends_an_approval_that_is_not_signed_yet(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,7 @@
 """When a node validates a task's model, and what it keeps across failures."""
 
+import queue
+import threading
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,6 +17,7 @@ from contracts.protocol.views import TaskView
 from tests.support.protocol_examples import TERMS
 from tests.support.validation_reports import build_report
 from tier_global.cli import validation
+from tier_global.cli.retries import Threads
 from tier_global.errors import InnerJobError
 
 NOW_S = 100 * DAY_S
@@ -32,7 +35,10 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
     validate = Mock(side_effect=[InnerJobError("no hospital is connected"), None, None, None])
     steps = {"validate": validate, "deliver": (delivered := []).append}
-    scheduler = validation.TaskEndScheduler("node", lambda: chain, steps, clock)
+    awaited: set[int] = set()
+    scheduler = validation.TaskEndScheduler(
+        "node", lambda: chain, steps, awaited.__contains__, lambda _, work: work(), clock
+    )
     scheduler.run_once()
     tasks[2].is_over = True
     scheduler.run_once()
@@ -41,6 +47,22 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     scheduler.run_once()
     assert [each.args[0] for each in validate.call_args_list] == [1, 2, 3, 1]
     assert delivered == [1, 2, 3]
+    awaited.add(6)
+    scheduler.run_once()
+    assert (delivered[3:], validate.call_count) == ([6], 4), "only a delivery goes on after a week"
+
+
+def test_a_slow_validation_delays_no_other_tasks_model() -> None:
+    chain = SimpleNamespace(read=lambda *_: 2, task=lambda _: build_task())
+    clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
+    has_gpu, delivered = threading.Event(), queue.SimpleQueue[int]()
+    steps = {"validate": lambda task: task == 2 or has_gpu.wait(60), "deliver": delivered.put}
+    scheduler = validation.TaskEndScheduler("node", lambda: chain, steps, bool, Threads().start, clock)
+    scheduler.run_once()
+    assert delivered.get(timeout=30) == 2
+    scheduler.run_once()
+    has_gpu.set()
+    assert delivered.get(timeout=30) == 1
 
 
 def test_delivery_precedes_validation_and_is_repeated_only_for_a_hospital_that_is_back(

@@ -23,6 +23,7 @@ PARTS = {
     "evasive": ("approved", "working"),
     "validates": ("approved", "statistics_only"),
 }
+REFUSALS = {"a": "refused", "b": "refused"}
 NETWORK = NetworkReports(sites=("a", "b"), training_sites=("a", "b"), min_sites=1, reports=HospitalReports())
 
 
@@ -47,7 +48,9 @@ def make_task(decision: Decision, **parts: str) -> TrackedTask:
         ("approved", "ready", "validates", 1, True, {}),
         ("approved", "ready", "off", 1, True, {}),
         ("approved", "ready", "off", 2, False, {"b": "not_connected"}),
-        ("approved", "ready", "refused", 2, False, {"north": "too_few_hospitals"}),
+        ("approved", "ready", "refused", 2, False, {"north": "hospitals_refused", "b": "refused"}),
+        ("offered", "refused", "refused", 1, False, {"north": "hospitals_refused", **REFUSALS}),
+        ("approved", "ready", "validates", 2, False, {"north": "too_few_hospitals"}),
         ("approved", "failed", "refused", 1, True, {"a": "failed"}),
         ("ready", "ready", "offered", 1, False, {}),
         ("ready", "ready", "paused", 1, False, {}),

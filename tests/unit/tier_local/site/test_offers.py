@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from collegium.cli.output import CommandError
-from contracts.api.lifecycle import MAX_TASKS, Offer, OfferList, Participation
+from contracts.api.lifecycle import MAX_TASKS, Offer, OfferList, Participation, Wait
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
@@ -18,6 +18,7 @@ from tier_local.hospital.pause import pause_site
 from tier_local.models.model_cache import model_path
 from tier_local.provisioning.hospital import init_hospital, render_settings
 from tier_local.server.offer_board import MAX_NODE_SILENCE_S, OfferBoard
+from tier_local.site.final_models import FINAL_MODELS_FOLDER
 from tier_local.site.offers import MAX_SILENCE_S, MAX_TEMPLATES, Inbox
 from tier_local.site.policy import approval
 from tier_local.site.policy.egress import lock_egress_log
@@ -138,6 +139,21 @@ def test_rounds_and_the_end_reach_the_hospital(network: Network) -> None:
     network.board.post(())
     network.exchange()
     assert [(each.state, each.waits) for each in network.hospital.list_tasks()] == [("finished", [])]
+
+
+def test_a_finished_task_waits_until_its_model_has_arrived(network: Network) -> None:
+    network.get_ready()
+    network.offer()
+    own, other = (
+        Wait(party="hospital", name=name, cause="undelivered", since_unix_s=9) for name in ("one", "two")
+    )
+    network.offer(is_over=True, waits=(other, own))
+    (task,) = network.hospital.list_tasks()
+    assert (task.state, task.obstacle, task.waits) == ("finished", "undelivered", [own])
+
+    (folder := network.hospital.settings.state_folder / FINAL_MODELS_FOLDER).mkdir()
+    (folder / f"{SPEC.digest}.safetensors").touch()
+    assert [(each.obstacle, each.waits) for each in network.hospital.list_tasks()] == [(None, [])]
 
 
 def test_a_refusal_is_repeated_after_the_end(network: Network) -> None:

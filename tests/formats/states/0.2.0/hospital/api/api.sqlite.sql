@@ -31,8 +31,8 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798845251,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'00309a719c6244c5a56676b79b7cb920',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x94a0a743f803741e711cfe190a37536e0550ccbffa86560069bbb3b6d0b3d017');
-INSERT INTO "audit_log" VALUES(2,1798845256,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'0e2ce8fed1294348a4e13552de202665',NULL,'0x94a0a743f803741e711cfe190a37536e0550ccbffa86560069bbb3b6d0b3d017','0xe977dc589b10e24bf8159e3495cb049ec16af9ea476704331721e595ec4de154');
+INSERT INTO "audit_log" VALUES(1,1798855083,'uid 0','host','register data set stays for task 0x3dbee4c41b6ba3cb7fbb477d76af6ef178392c122671d6c15f4095b400f3f938',NULL,NULL,NULL,'done',NULL,'bc3bea63c97c46808d7a0b4827916b3e',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xae17b9268eb626e701cea5bd11dd7ea54f41f84fa16df8289324f96ddf87f95d');
+INSERT INTO "audit_log" VALUES(2,1798855087,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'25c5f56020a94733ba2c0d0959dde216',NULL,'0xae17b9268eb626e701cea5bd11dd7ea54f41f84fa16df8289324f96ddf87f95d','0x0921ec14f42c0610ae63a82a219eb85b1d4590b9120396edb33be8805829366a');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -51,12 +51,12 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";
 COMMIT;
 PRAGMA user_version = 0;

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798845192,'the hub',NULL,1,'77aeaac7dabe631e4e8e27c347fdedc412d8bb6e89682038cdabb6aa1f6fed25','first admin','admin',NULL,NULL,1806621192,'[]');
-INSERT INTO "api_tokens" VALUES(1798845192,'the hub',NULL,2,'4428bdb4dc86c1024fb8a69d746e486c0c57cb6e5b31aae7b550b835b73d61fb','first auditor','auditor',NULL,NULL,1806621192,'[]');
-INSERT INTO "api_tokens" VALUES(1798845192,'the hub',NULL,3,'72df84814c699377eb84798da03168c3c08bb694da7496dc48b80f86d3945a2a','coordinator','coordinator',NULL,NULL,1806621192,'[]');
+INSERT INTO "api_tokens" VALUES(1798855021,'the hub',NULL,1,'447ab2c07b27f44e17538bd743000094532a533648ebf5c13d85b8e3b6feb38d','first admin','admin',NULL,NULL,1806631021,'[]');
+INSERT INTO "api_tokens" VALUES(1798855021,'the hub',NULL,2,'dccb9a78f9d8e4869815d38663c17d3a6d2b0531ddb83ed38d9c40e0e06474a1','first auditor','auditor',NULL,NULL,1806631021,'[]');
+INSERT INTO "api_tokens" VALUES(1798855021,'the hub',NULL,3,'fdf90c56a20cbd78b54b5c6d8b0d6dff97c973b98ae1f474cc55f6489fe8e5c5','coordinator','coordinator',NULL,NULL,1806631021,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798845192,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'59a607bec00a4ff8b9f25035159970d2',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xb8eda16343c814bad7b0e72e1f815548e8d2e86e25b0fba3ddc90718b85ee6ac');
-INSERT INTO "audit_log" VALUES(2,1798845192,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'f60b67e61f4b4d4196cafdb726a98919',NULL,'0xb8eda16343c814bad7b0e72e1f815548e8d2e86e25b0fba3ddc90718b85ee6ac','0x2763f0b0f68b1a85b061f75ffa1ddfb0e1f9e802381e14d89e385f7a09e128e0');
-INSERT INTO "audit_log" VALUES(3,1798845192,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'b3c3115cc9454151abaebb92b64a3a4a',NULL,'0x2763f0b0f68b1a85b061f75ffa1ddfb0e1f9e802381e14d89e385f7a09e128e0','0xdbad212b1d4866d4f9ab71a2b6bcad7e36b173efa7aefd5acfcaa90c6281b38a');
-INSERT INTO "audit_log" VALUES(4,1798845192,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'1bdb9b4697f643328112f526f75d2408',NULL,'0xdbad212b1d4866d4f9ab71a2b6bcad7e36b173efa7aefd5acfcaa90c6281b38a','0x7a2600c539398186e71e8f052ab2b4a7b0cda84230ef89f189c3b13111278d2a');
-INSERT INTO "audit_log" VALUES(5,1798845193,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'98da27719e9f4aecb8527a31bfa8cca4',NULL,'0x7a2600c539398186e71e8f052ab2b4a7b0cda84230ef89f189c3b13111278d2a','0x3d62dc2393c21bc71252612ab5e575a8703f57ee5451028899c4250e60be7f56');
+INSERT INTO "audit_log" VALUES(1,1798855020,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'4a38765150d54a2f8996e68fb2594f5a',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xe492474db9c22f973b7b20a8d515b6b645e1a53d9f2b2e4dc046f14c50fabdf7');
+INSERT INTO "audit_log" VALUES(2,1798855021,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'24a22d18d25347328372ec8e465fd465',NULL,'0xe492474db9c22f973b7b20a8d515b6b645e1a53d9f2b2e4dc046f14c50fabdf7','0x14118bf57d6e781190ddf1f65f5e81db9c749796b7fb6787dbdd0bc2c26f9e2b');
+INSERT INTO "audit_log" VALUES(3,1798855021,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'784ea5b9780442188d5113e588c96783',NULL,'0x14118bf57d6e781190ddf1f65f5e81db9c749796b7fb6787dbdd0bc2c26f9e2b','0x3a00a15938d70c0fca6703c3ccadcbf93ef3e1c694e9af36eaf5e32fa0edb5bd');
+INSERT INTO "audit_log" VALUES(4,1798855021,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'1bf1fdec2ddd42c8a70e69c7e8ae1342',NULL,'0x3a00a15938d70c0fca6703c3ccadcbf93ef3e1c694e9af36eaf5e32fa0edb5bd','0x4c08d7a6753612d875bffce9ecb60f0ca4a30b51718ddd9f6d809fa105cb62ee');
+INSERT INTO "audit_log" VALUES(5,1798855022,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'7b518b58018749e88b5349214a9423ea',NULL,'0x4c08d7a6753612d875bffce9ecb60f0ca4a30b51718ddd9f6d809fa105cb62ee','0xedb1c7e44bcaba91c65cb583cad52222c0e042f91493ef21b80cda19a0b3ed1b');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x215bfc32e4a266854efdaa8ea9557bd85b2f0c27e9878d846667bc84422e6699');
-INSERT INTO "chain_blocks" VALUES(2,'0x315f450441e9f57b1d53a9853ec717cace7db204ce8029d37d16d385e9dfc17b');
-INSERT INTO "chain_blocks" VALUES(3,'0x128b91eaaf70a7e5c122ed97169c4538336fd53047ab6ecc1750b762b59390be');
-INSERT INTO "chain_blocks" VALUES(4,'0xf8d03f39e013cdc186dc15c417acd568f8e12adbfdddf9ab3bcb2e39828e2209');
-INSERT INTO "chain_blocks" VALUES(5,'0x787b38faeba9dc978767e49161c61754eeeb1f1766a79a441ab50dbf58d8ee71');
-INSERT INTO "chain_blocks" VALUES(6,'0xc5881301237133d95fdfeca297bf2754e16ef73ea512c4c1d57423e759e7fcc1');
-INSERT INTO "chain_blocks" VALUES(7,'0xa256bd708770ea2fbb987e0cc8d098ae4b35898e594a76473a4325521ae8d6b3');
-INSERT INTO "chain_blocks" VALUES(8,'0x28ce01d8f2b25509e2f85a4a80b9f1e790d3caf26e37436667c605caf3e960b9');
+INSERT INTO "chain_blocks" VALUES(1,'0x28c0276378861f42c450888d7ea345c6db0a53ac90cc4e2499438ec5db15cc31');
+INSERT INTO "chain_blocks" VALUES(2,'0x4c71004d03d87cd242bf3665cb62052a09541bba033681a66df19f671e852309');
+INSERT INTO "chain_blocks" VALUES(3,'0x1ee775573279ea49e8750824e88ec0e45bb00c02f7ebd4640d928f49c927b443');
+INSERT INTO "chain_blocks" VALUES(4,'0x30c2363e99afc1ccf8cfcc8a3225956f3ca3d24be2d341e520ff5bbc7df4fa6e');
+INSERT INTO "chain_blocks" VALUES(5,'0xdca22c501fbc36c4b804cb4413c29a4b572af131040f4000621a865274d450f5');
+INSERT INTO "chain_blocks" VALUES(6,'0x20c1159bf911d69938221f0edb49d571d1ab73574659c5bf713e6d8a2da40516');
+INSERT INTO "chain_blocks" VALUES(7,'0x5d89909dfe9f35756782416cdbf568b853da926630403dd99b01da87a6c8f8e7');
+INSERT INTO "chain_blocks" VALUES(8,'0x50f2dff125520afd40d098169e833c3562834696084a0fdc8ee20ed6b8375c0a');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x28ce01d8f2b25509e2f85a4a80b9f1e790d3caf26e37436667c605caf3e960b9','0xa256bd708770ea2fbb987e0cc8d098ae4b35898e594a76473a4325521ae8d6b3',1798845193,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x50f2dff125520afd40d098169e833c3562834696084a0fdc8ee20ed6b8375c0a','0x5d89909dfe9f35756782416cdbf568b853da926630403dd99b01da87a6c8f8e7',1798855022,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x0ad024d2278730433eA2334B27cd39620266F0D3"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0xC596eC2bf1d36A601b52f889006fe192C003E591"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -203,8 +203,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798845193,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798845193,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x0ad024d2278730433eA2334B27cd39620266F0D3"}');
+INSERT INTO "event_stream" VALUES(1,1798855022,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798855022,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xC596eC2bf1d36A601b52f889006fe192C003E591"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -475,23 +475,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
-CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
