@@ -38,7 +38,7 @@ groups:
           summary: A model on chain is not the aggregate of its round; the council must void the round
       # The hub, nodes and hospitals all export this metric.
       - alert: CollegiumTaskStuck
-        expr: collegium_task_wait_seconds{cause!~"working|scheduled|decision"} > 300
+        expr: collegium_task_wait_seconds{cause!~"working|scheduled|decision|undelivered"} > 300
         labels: {severity: warning}
         annotations:
           summary: "Task {{ $labels.task }} waits for {{ $labels.party }} {{ $labels.name }}: {{ $labels.cause }}"
@@ -47,6 +47,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Task {{ $labels.task }} has waited a day for the decision of {{ $labels.party }} {{ $labels.name }}"
+      - alert: CollegiumModelUndelivered
+        expr: collegium_task_wait_seconds{cause="undelivered"} > 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Hospital {{ $labels.name }} lacks the model of task {{ $labels.task }}, which ended over a day ago"
       - alert: CollegiumEndpointFaulty
         expr: collegium_rpc_endpoint_healthy == 0
         for: 5m

@@ -60,6 +60,10 @@ def store_reports(unit: UnitOfWork, node: str, reports: Sequence[NetworkTask], n
     for (digest, number), row in known.items():
         if not ((task := tasks.get(number)) and task.is_over and task.terms.spec_digest == digest):
             unit.delete(row)
+        elif row.report["waits"]:
+            # The node no longer tracks the task, so it would never report the end of a wait.
+            hospitals = {name: each | {"obstacle": None} for name, each in row.report["hospitals"].items()}
+            row.report = row.report | {"hospitals": hospitals, "waits": []}
 
 
 def load_obstacles(unit: UnitOfWork, now_unix_s: int) -> dict[int, list[WaitRecord]]:

@@ -1,10 +1,11 @@
-"""Threads and retries for a node's background work."""
+"""Threads, concurrency limits and retries for a node's background work."""
 
 import logging
 import queue
 import threading
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from typing import NoReturn
 
 from collegium.client.errors import HubError
@@ -49,6 +50,22 @@ class Threads:
     def raise_first_error(self) -> NoReturn:
         """Wait until a thread fails, and raise its exception."""
         raise self._errors.get()
+
+
+class JobSlots:
+    """Limits the background jobs to three, because the network's server runs four and rounds need one.
+
+    Only two of them may be slow ones, so that a dry run never waits for a GPU or a count.
+    """
+
+    def __init__(self) -> None:
+        self._all, self._slow = threading.Semaphore(3), threading.Semaphore(2)
+
+    @contextmanager
+    def take(self, *, is_slow: bool) -> Iterator[None]:
+        """Wait for a free slot, and hold it during the block."""
+        with self._slow if is_slow else nullcontext(), self._all:
+            yield
 
 
 class Retries:

@@ -13,9 +13,8 @@ import os
 import signal
 import socket
 import tempfile
-import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -35,11 +34,11 @@ from tier_global.node.inner import InnerBackend
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 _QUERY_TIMEOUT_S = 120.0
-_MAX_CONCURRENT_CALLS = 8
-"""Twice the jobs that a network's server runs at once. Each call is a process."""
 _OFFERS: TypeAdapter[tuple[Offer, ...]] = TypeAdapter(Offers)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+_helper_sockets: set[socket.socket] = set()
+"""This process's connections to its helpers. No sandboxed process may inherit one."""
 
 
 @contextmanager
@@ -92,16 +91,19 @@ def open_sandboxed(
     without the key.
     """
     (ours, theirs), reporter = socket.socketpair(), os.getpid()
-    fork, slots = multiprocessing.get_context("fork"), threading.Semaphore(_MAX_CONCURRENT_CALLS)
+    fork = multiprocessing.get_context("fork")
+    _helper_sockets.add(ours)
 
     def serve() -> None:
         die_with_parent(reporter, signal.SIGKILL)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
-        ours.close()
+        for each in _helper_sockets:
+            each.close()
         # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
         gc.freeze()
         while descriptors := socket.recv_fds(theirs, 1, 1)[1]:
-            with socket.socket(fileno=descriptors[0]) as connection:
+            # If the fork fails, so does only this call.
+            with socket.socket(fileno=descriptors[0]) as connection, suppress(OSError):
                 # This also reaps the processes of earlier calls.
                 fork.Process(target=serve_call, args=(connection, os.getpid())).start()
 
@@ -117,14 +119,17 @@ def open_sandboxed(
 
     def call(*arguments: _P.args, **options: _P.kwargs) -> _T:
         connection, remote = socket.socketpair()
-        with slots, connection:
+        with connection:
             try:
                 with remote:
                     socket.send_fds(ours, [b"c"], [remote.fileno()])
                 connection.settimeout(2 * timeout_s)
-                connection.sendall(json.dumps([arguments, options]).encode() + b"\n")
-                # Tell a silent helper from one that reports a late job.
-                connection.recv(1, socket.MSG_PEEK)
+                try:
+                    connection.sendall(json.dumps([arguments, options]).encode() + b"\n")
+                    # Tell a silent helper from one that reports a late job.
+                    connection.recv(1, socket.MSG_PEEK)
+                except ConnectionError as error:
+                    raise InnerJobError("the inner job's process did not start") from error
             except (ConnectionError, TimeoutError) as error:
                 raise SystemExit("the process that calls the inner tier does not respond") from error
             return receive_result(connection, result_type, timeout_s)
@@ -135,6 +140,7 @@ def open_sandboxed(
     try:
         yield call
     finally:
+        _helper_sockets.remove(ours)
         ours.close()
         helper.kill()
         helper.join()

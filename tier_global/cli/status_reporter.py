@@ -19,7 +19,7 @@ from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, Si
 from contracts.protocol.terms import DAY_S
 from contracts.versions import NODE_MESSAGES
 from tier_global.cli.hub_link import HubLogin, open_operator_client, request_token
-from tier_global.cli.retries import EXPECTED_ERRORS, Threads, describe_error
+from tier_global.cli.retries import EXPECTED_ERRORS, JobSlots, Threads, describe_error
 from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
 from tier_global.cli.task_starter import open_task_starter
 from tier_global.cli.task_tracker import TaskTracker
@@ -157,7 +157,7 @@ def merge_heartbeats(
 
 def report_forever(config: NodeConfig) -> NoReturn:
     """Follow the tasks from their offer to their final model, and report the sites' status."""
-    clock, threads = Clock(), Threads()
+    clock, threads, slots = Clock(), Threads(), JobSlots()
 
     def with_current_key() -> NodeConfig:
         # Read the settings again, because the key may have been rotated.
@@ -171,7 +171,8 @@ def report_forever(config: NodeConfig) -> NoReturn:
             report_validation(config, backend, task, lambda: token)
 
     def start_step(step: str, task: int) -> None:
-        run_in_sandbox(step, task, request_token(with_current_key()))
+        with slots.take(is_slow=True):
+            run_in_sandbox(step, task, request_token(with_current_key()))
 
     def repeat(run_once: Callable[[], None], interval_s: float) -> None:
         while True:
@@ -181,7 +182,7 @@ def report_forever(config: NodeConfig) -> NoReturn:
     with (
         open_network_query(config) as network,
         open_sandboxed(config, run_step, TypeAdapter(None), 3 * MAX_JOB_S) as run_in_sandbox,
-        open_task_starter(config, with_current_key, threads.start, clock) as starter,
+        open_task_starter(config, with_current_key, threads.start, slots, clock) as starter,
     ):
         login = HubLogin(lambda: open_operator_client(with_current_key(), _HUB_TIMEOUT_S), clock)
         reporter = StatusReporter(config.address, network.status, config.state_folder, login, clock)

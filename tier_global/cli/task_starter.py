@@ -18,7 +18,7 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from tier_global.cli.hub_link import connect_hub, open_operator_client
 from tier_global.cli.membership import Member
-from tier_global.cli.retries import Retries, StartThread
+from tier_global.cli.retries import JobSlots, Retries, StartThread
 from tier_global.cli.sandboxed_calls import open_sandboxed, require_type
 from tier_global.cli.task_tracker import TaskTracker
 from tier_global.errors import InnerJobError
@@ -136,10 +136,19 @@ class TaskStarter:
 
 @contextmanager
 def open_task_starter(
-    config: NodeConfig, load_config: Callable[[], NodeConfig], start_thread: StartThread, clock: Clock
+    config: NodeConfig,
+    load_config: Callable[[], NodeConfig],
+    start_thread: StartThread,
+    slots: JobSlots,
+    clock: Clock,
 ) -> Iterator[TaskStarter]:
     """Yield a `TaskStarter` that calls the inner tier in a sandbox. Enter it before reading any key."""
-    with open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_step:
+    with open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_in_sandbox:
+
+        def run_step(step: _Step, spec_text: str, rounds: int) -> _Result:
+            with slots.take(is_slow=step == "count"):
+                return run_in_sandbox(step, spec_text, rounds)
+
         yield TaskStarter(load_config, run_step, start_thread, clock)
 
 

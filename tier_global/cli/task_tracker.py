@@ -21,7 +21,7 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_global.cli.hub_link import HubLogin
 from tier_global.cli.retries import EXPECTED_ERRORS, describe_error
-from tier_global.cli.validation import has_final_model, read_delivered
+from tier_global.cli.validation import is_settled, read_delivered, select_deliveries
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions, OperatorDecision
 from tier_global.node.lifecycle import (
@@ -148,7 +148,7 @@ class TaskTracker:
     def _read_chain(self) -> None:
         chain = self._connect()
         for number in range(1, chain.read(int, "Tasks", "taskCount") + 1):
-            if number not in self._views or not self._views[number].is_over:
+            if number not in self._views or not is_settled(self._views[number], self._now_unix_s):
                 # In this order: a used-up approval next to an older view would look like a revocation.
                 self._said[number], self._views[number] = self._decisions.read(number), chain.task(number)
 
@@ -308,7 +308,7 @@ class TaskTracker:
 
     def _add_delivery(self, task: TrackedTask) -> TrackedTask:
         config, number = self._config, task.offer.task or 0
-        view = self._views.get(number)
-        if view is None or not (config.delivers_models and has_final_model(view, config.address)):
+        if not config.delivers_models or number not in select_deliveries(self._views, config.address):
             return task
+        view = self._views[number]
         return assess_delivery(task, read_delivered(config, number, view), view.ended_unix_s)

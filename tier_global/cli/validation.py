@@ -36,6 +36,7 @@ MAX_JOB_S = DAY_S
 RETRY_DAYS = 7
 """The retry period of a validation, from the task's end. A delivery goes on while a hospital awaits it."""
 _MIN_JOB_S = 3600
+_CLOCK_MARGIN_S = 600
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 60.0, 3600.0
 _REPORTS_FOLDER = "validations"
 _SITE_NAMES = TypeAdapter(set[str])
@@ -130,6 +131,8 @@ def _deliver(
     state: TaskView,
     download: AbstractContextManager[tuple[TaskSpec, Path]],
 ) -> None:
+    if task not in select_deliveries(_read_tasks(connect_chain(config), {}, 0), config.address):
+        return
     file, done = _get_delivered_file(config, task, state), read_delivered(config, task, state)
     sites = [each for each in backend.status().sites if each.name not in done]
     missing = asked = {each.name for each in sites}
@@ -171,8 +174,27 @@ def _compute_deadline(state: TaskView) -> float:
     return time.time() + min(max(_MIN_JOB_S, state.terms.committing_s), MAX_JOB_S)
 
 
-def has_final_model(state: TaskView, node: str) -> bool:
-    """Return whether a task that this node has approved has ended with a trained model."""
+def select_deliveries(states: Mapping[int, TaskView], node: str) -> set[int]:
+    """Return the tasks whose model the hospitals must get. They keep one per spec, so the last to end."""
+    ended = sorted((each.ended_unix_s, task) for task, each in states.items() if _has_final_model(each, node))
+    return set({states[task].terms.spec_digest: task for _, task in ended}.values())
+
+
+def is_settled(state: TaskView, now_unix_s: float) -> bool:
+    """Return whether a task has ended, and the council can no longer change its model by voiding a round."""
+    return state.is_over and now_unix_s > state.ended_unix_s + state.terms.appeal_s + _CLOCK_MARGIN_S
+
+
+def _read_tasks(
+    chain: JsonRpcChainView, known: Mapping[int, TaskView], now_unix_s: float
+) -> dict[int, TaskView]:
+    return {
+        task: known[task] if task in known and is_settled(known[task], now_unix_s) else chain.task(task)
+        for task in range(1, chain.read(int, "Tasks", "taskCount") + 1)
+    }
+
+
+def _has_final_model(state: TaskView, node: str) -> bool:
     return (
         state.is_over and node in state.approved and state.parent_digest != state.terms.initial_adapter_digest
     )
@@ -187,7 +209,7 @@ def _run_job(
     earlier: NetworkValidation | None,
 ) -> NetworkValidation:
     with _download_model(config, task, state, token) as (spec, model):
-        if config.delivers_models and has_final_model(state, config.address):
+        if config.delivers_models and _has_final_model(state, config.address):
             # Delivering now saves a second download and a second standing job.
             try:
                 _deliver(config, backend, task, state, nullcontext((spec, model)))
@@ -240,24 +262,23 @@ class TaskEndScheduler:
         self._node, self._connect, self._steps, self._clock = node, connect, steps, clock
         self._awaits_delivery, self._start_thread = awaits_delivery, start_thread
         self._states: dict[int, TaskView] = {}
-        self._finished: set[tuple[str, int]] = set()
+        self._finished: set[tuple[str, int, str]] = set()
+        """The step, the task and its model."""
         self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
 
     def run_once(self) -> None:
         """Start the steps that are due. Expected errors are logged, and retried with backoff."""
-        self._retries.attempt("list the finished tasks", self._read_tasks)
+        self._retries.attempt("list the finished tasks", self._update_states)
         for task in self._states:
             if steps := [step for step in self._steps if self._is_due(step, task)]:
                 self._start_thread(f"end task {task}", partial(self._attempt, steps, task))
 
-    def _read_tasks(self) -> None:
-        chain = self._connect()
-        for task in range(1, chain.read(int, "Tasks", "taskCount") + 1):
-            if task not in self._states or not self._states[task].is_over:
-                self._states[task] = chain.task(task)
+    def _update_states(self) -> None:
+        self._states = _read_tasks(self._connect(), self._states, self._clock.now_unix_s())
 
     def _is_due(self, step: str, task: int) -> bool:
-        if (step, task) in self._finished or not has_final_model(state := self._states[task], self._node):
+        state = self._states[task]
+        if (step, task, state.parent_digest) in self._finished or not _has_final_model(state, self._node):
             return False
         is_recent = self._clock.now_unix_s() < state.ended_unix_s + RETRY_DAYS * DAY_S
         return is_recent or (step == "deliver" and self._awaits_delivery(task))
@@ -267,7 +288,8 @@ class TaskEndScheduler:
             self._retries.attempt(f"{step} task {task}", partial(self._run_step, step, task))
 
     def _run_step(self, step: str, task: int) -> None:
+        model = self._states[task].parent_digest
         log.info("%s the model of task %d: started", step, task)
         self._steps[step](task)
         log.info("%s the model of task %d: done", step, task)
-        self._finished.add((step, task))
+        self._finished.add((step, task, model))

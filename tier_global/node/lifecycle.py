@@ -71,7 +71,7 @@ class TrackedTask(BaseModel):
 
 
 class TaskList(BaseModel):
-    """The tasks that a running node tracks, open ones first, as of `updated_unix_s`. For display only."""
+    """The tasks that a running node tracks, open ones first, as of `updated_unix_s`. It permits nothing."""
 
     tasks: list[TrackedTask] = []
     updated_unix_s: int | None = None
@@ -174,7 +174,7 @@ def assess_network(
         def wait(cause: WaitCause, since_unix_s: int = now_unix_s) -> Wait:
             return Wait(party="network", name=name, cause=cause, since_unix_s=since_unix_s)
 
-        if len(hospitals) < min_sites <= len(hospitals) + len(refusers):
+        if network.reports is not None and len(hospitals) < min_sites <= len(asked):
             # Nobody else's decision can help.
             yield wait("hospitals_refused")
             for site, own in refusers.items():

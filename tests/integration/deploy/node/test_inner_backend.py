@@ -24,7 +24,7 @@ from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.node_settings import set_settings
 from tests.support.protocol_examples import TERMS
 from tier_global.cli import task_starter
-from tier_global.cli.retries import Threads
+from tier_global.cli.retries import JobSlots, Threads
 from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.config import NodeConfig
@@ -135,13 +135,27 @@ def test_a_task_is_signed_during_a_count_and_another_tasks_dry_run(
     with (
         ours,
         theirs,
-        task_starter.open_task_starter(config, lambda: config, Threads().start, Clock()) as starter,
+        task_starter.open_task_starter(
+            config, lambda: config, Threads().start, JobSlots(), Clock()
+        ) as starter,
     ):
         starter.run_once(tracker)
         assert signed.get(timeout=60) == 2
         ours.send(b"go")
         assert signed.get(timeout=60) == 1
         until(lambda: tracker.failed == {spec.digest}, 60, "the count to fail, because it has no result")
+
+
+def test_a_sandboxed_call_cannot_call_another_helper(config: NodeConfig) -> None:
+    def call_other(_: object) -> None:
+        query.status()
+
+    with (
+        open_network_query(config) as query,
+        open_sandboxed(config, call_other, TypeAdapter(None), 60) as call,
+        pytest.raises(InnerJobError),
+    ):
+        call()
 
 
 def test_a_late_job_does_not_end_the_reporter(config: NodeConfig) -> None:

@@ -189,6 +189,19 @@ def test_a_pause_a_stopped_worker_and_the_end(scenario: Scenario, hub: Hub) -> N
     ]
 
 
+def test_a_missing_model_shows_for_as_long_as_its_node_reports_it(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    wait = {"party": "hospital", "name": "Aare East", "cause": "undelivered", "since_unix_s": 1}
+    hub.report(AARE, "ready", {"East": "ready undelivered", "West": "ready paused"}, waits=[wait])
+    part = hub.read().networks[0]
+    assert [each.obstacle for each in part.hospitals or ()] == ["undelivered", None]
+    assert [each.model_dump() for each in part.waits] == [wait]
+    assert hub.put(AARE) == 200
+    part = hub.read().networks[0]
+    assert (part.waits, {each.obstacle for each in part.hospitals or ()}) == ((), {None})
+
+
 def test_a_wait_keeps_its_start_and_is_announced_once_across_restarts(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task(approved=(AARE, BIRS, CASSARATE))
     with scenario.database.write() as unit:

@@ -3,6 +3,7 @@
 import queue
 import threading
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
@@ -17,7 +18,7 @@ from contracts.protocol.views import TaskView
 from tests.support.protocol_examples import TERMS
 from tests.support.validation_reports import build_report
 from tier_global.cli import validation
-from tier_global.cli.retries import Threads
+from tier_global.cli.retries import JobSlots, Threads
 from tier_global.errors import InnerJobError
 
 NOW_S = 100 * DAY_S
@@ -25,7 +26,10 @@ NOW_S = 100 * DAY_S
 
 def build_task(**changes: object) -> SimpleNamespace:
     fields = {"is_over": True, "ended_unix_s": NOW_S, "approved": ["node"], "parent_digest": "trained"}
-    return SimpleNamespace(terms=SimpleNamespace(initial_adapter_digest="initial"), **fields | changes)
+    terms = SimpleNamespace(
+        initial_adapter_digest="initial", spec_digest="spec", appeal_s=DAY_S, committing_s=1
+    )
+    return SimpleNamespace(terms=terms, **fields | changes)
 
 
 def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() -> None:
@@ -33,7 +37,7 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     tasks += [build_task(parent_digest="initial"), build_task(ended_unix_s=NOW_S - 8 * DAY_S)]
     chain = SimpleNamespace(read=lambda *_: len(tasks), task=lambda number: tasks[number - 1])
     clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
-    validate = Mock(side_effect=[InnerJobError("no hospital is connected"), None, None, None])
+    validate = Mock(side_effect=[InnerJobError("no hospital is connected"), *[None] * 4])
     steps = {"validate": validate, "deliver": (delivered := []).append}
     awaited: set[int] = set()
     scheduler = validation.TaskEndScheduler(
@@ -50,6 +54,16 @@ def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() ->
     awaited.add(6)
     scheduler.run_once()
     assert (delivered[3:], validate.call_count) == ([6], 4), "only a delivery goes on after a week"
+    tasks[1] = build_task(parent_digest="restored by voiding a round")
+    scheduler.run_once()
+    assert delivered[4:] == [2]
+
+
+def test_of_tasks_with_one_spec_only_the_last_model_is_delivered() -> None:
+    tasks = [build_task(ended_unix_s=NOW_S + 1), build_task(), build_task(is_over=False)]
+    tasks += [build_task(ended_unix_s=NOW_S + 2, parent_digest="initial"), build_task()]
+    tasks[-1].terms.spec_digest = "other"
+    assert validation.select_deliveries(dict(enumerate(tasks, 1)), "node") == {1, 5}
 
 
 def test_a_slow_validation_delays_no_other_tasks_model() -> None:
@@ -65,16 +79,33 @@ def test_a_slow_validation_delays_no_other_tasks_model() -> None:
     assert delivered.get(timeout=30) == 1
 
 
+def test_slow_jobs_leave_a_slot_for_dry_runs_and_all_leave_one_for_rounds() -> None:
+    slots, started, threads = JobSlots(), queue.SimpleQueue[str](), Threads()
+
+    def run(name: str) -> None:
+        with slots.take(is_slow=name == "slow"):
+            started.put(name)
+
+    with slots.take(is_slow=True), slots.take(is_slow=True):
+        threads.start("slow", partial(run, "slow"))
+        with slots.take(is_slow=False):
+            threads.start("dry run", partial(run, "dry run"))
+            with pytest.raises(queue.Empty):
+                started.get(timeout=0.2)
+        assert started.get(timeout=30) == "dry run"
+    assert started.get(timeout=30) == "slow"
+
+
 def test_delivery_precedes_validation_and_is_repeated_only_for_a_hospital_that_is_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sites = [SimpleNamespace(name="on", problem=None), SimpleNamespace(name="off", problem="not_connected")]
     backend = Mock(status=lambda: Mock(sites=sites), deliver=Mock(side_effect=[{"off"}, set()]))
     backend.validate.side_effect = InnerJobError("no budget")
-    (task := build_task()).terms = Mock(committing_s=1)
+    task = build_task()
     for name in ("connect_hub", "verify_model", "Job", "RoundFiles"):
         monkeypatch.setattr(validation, name, Mock())
-    monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: task))
+    monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: task, read=lambda *_: 1))
     arguments = Mock(state_folder=tmp_path, address="node"), backend, 1
     with pytest.raises(InnerJobError):
         validation.report_validation(*arguments, str)

@@ -91,9 +91,10 @@ def test_the_only_count_waits_for_a_hospital_that_is_off(now_unix_s: int, is_due
     assert (found.is_due, [each.name for each in found.own_waits]) == (is_due, ["b"])
 
 
-def test_nothing_is_signed_on_old_reports_while_the_server_is_down() -> None:
+@pytest.mark.parametrize("old", ["ready", "refused"])
+def test_old_reports_count_for_nothing_while_the_server_is_down(old: str) -> None:
     down = NETWORK.model_copy(update={"reports": None})
-    task = assess_network(make_task("approved", a="ready", b="ready"), down, "north", 1, TIMEOUT_S, 10)
+    task = assess_network(make_task("approved", a=old, b=old), down, "north", 1, TIMEOUT_S, 10)
     assert (task.is_due, [each.cause for each in task.own_waits]) == (False, ["server_unreachable"])
 
 
