@@ -26,7 +26,7 @@ from orchestrator.worker.reconciler.service import queue_call
 from orchestrator.worker.waits import HOSPITAL_PHASES, Readiness, find_reported_cause
 
 GRACE_S = 25
-"""How long a network must be known to be absent. Noticing that a node is off takes up to 32 s more.
+"""Grace period before an absent network is left out. Noticing that a node is off takes up to 32 s more.
 
 Flower's heartbeats are up to 22.5 s apart. If the hub's own link fails, all nodes thus go offline before the
 first is left out. It also takes three of a node's reports in a row.
