@@ -1,4 +1,4 @@
-"""A task's life cycle with two networks and four hospitals, of which one refuses, and a further task."""
+"""A task's life cycle with two networks and four hospitals that refuse and pause, and a further task."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,7 +12,7 @@ import pytest
 
 import collegium
 from collegium.machine.errors import NotFoundError
-from contracts.api.lifecycle import Wait
+from contracts.api.lifecycle import Party, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.consortium import DeployedConsortium, deploy_consortium
 from deploy.consortium.deployed.council import MEMBERS, THRESHOLD
@@ -32,7 +32,7 @@ PARTITION = {
     "south": {"south-1": range(2, 1200, 4), "south-2": range(3, 1200, 4)},
 }
 SITES = [site for sites in PARTITION.values() for site in sites]
-REFUSER = "north-2"
+REFUSER, PAUSER = "north-2", "south-2"
 TIMEOUT_S = 300
 MAX_STEPS = 20
 
@@ -79,6 +79,20 @@ class Parties:
 
         self.wait_for(f"all parties to show {expected}", agree)
 
+    def wait_for_cause(self, digest: str, site: str, expected: tuple[Party, str, WaitCause]) -> None:
+        """Wait until a hospital, its node and the hub all show this wait of task 1, since the same time."""
+        network = site[:-2]
+
+        def agree() -> bool:
+            (at_hub,) = (each for each in self.hub.client.lifecycle(1).networks if each.name == network)
+            own, *others = (
+                [each for each in view.waits if (each.party, each.name, each.cause) == expected]
+                for view in (self.find_task(site, digest), self.nodes[network].read_task(1), at_hub)
+            )
+            return bool(own) and others == [own, own]
+
+        self.wait_for(f"all parties to show {expected}", agree)
+
     def list_sent(self, site: str, digest: str) -> set[str]:
         events = select_events(read_rows(self.hospitals[site].settings.state_folder), EgressEvent)
         return {payload.kind for each in events if each.task_digest == digest for payload in each.payloads}
@@ -103,22 +117,20 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         parties.wait_for_states(digest, dict.fromkeys(SITES, "offered"))
         for party in PARTITION:
             parties.run(party, "approve", "--task=1", "--yes")
+        refuse_as_a_whole_network(parties, digest)
         for site in set(SITES) - {REFUSER}:
             parties.run(site, "approve", digest, "--dataset=default", "--yes")
         wait_for_the_last_decision(parties, digest)
 
+        parties.run(PAUSER, "pause")
         parties.run(REFUSER, "refuse", digest)
         assert len(list(deployed.follow_rounds(1))) == 2
         assert list_job_processes(layout.folder)
         parties.wait_for_states(digest, dict.fromkeys(SITES, "finished") | {REFUSER: "refused"})
         assert parties.list_sent("north-1", digest) >= {"participation", "adapter", "loss_sums"}
-        parties.wait_for(
-            "the validation", lambda: (found := parties.hub.client.validation(1)) and found.sites == 3
-        )
+        resume_after_the_end(parties, consortium.task.spec)
         parties.wait_for("the jobs' processes to end", lambda: not list_job_processes(layout.folder))
         assert parties.list_sent(REFUSER, digest) == {"participation"}
-        final_digest = parties.hub.client.task(1).parent_digest
-        assert parties.hospitals["south-2"].describe_final_model(consortium.task.spec).digest == final_digest
 
         assert play_further_task(parties, tmp_path) <= MAX_STEPS
 
@@ -185,6 +197,34 @@ def count_records(parties: Parties, template: str) -> None:
     assert parties.hospitals["north-1"].read_policy().grants[template].uses == ("statistics",)
     parties.wait_for("the counts", lambda: len(list(parties.hub.client.statistics(template))) == 2)
     assert sorted(each.statistics.sites for each in parties.hub.client.statistics(template)) == [1, 2]
+
+
+def refuse_as_a_whole_network(parties: Parties, digest: str) -> None:
+    for site in PARTITION["south"]:
+        parties.run(site, "refuse", digest)
+    parties.wait_for_cause(digest, "south-1", ("network", "south", "hospitals_refused"))
+    parties.wait_for(
+        "the other network to show the refusal",
+        lambda: (
+            ("south", "hospitals_refused")
+            in {(each.name, each.cause) for each in parties.find_task("north-1", digest).waits}
+        ),
+    )
+
+
+def resume_after_the_end(parties: Parties, spec: TaskSpec) -> None:
+    """Check that the paused hospital gets the model late, and can still add its validation."""
+    hospital, client = parties.hospitals[PAUSER], parties.hub.client
+    parties.wait_for("the validation", lambda: (found := client.validation(1)) and found.sites == 2)
+    parties.wait_for_cause(spec.digest, PAUSER, ("hospital", PAUSER, "undelivered"))
+    assert not has_final_model(hospital, spec)
+
+    parties.run(PAUSER, "resume")
+    parties.wait_for("the late model", partial(has_final_model, hospital, spec))
+    assert hospital.describe_final_model(spec).digest == client.task(1).parent_digest
+    parties.wait_for("the wait to end", lambda: not any(each.waits for each in client.lifecycle(1).networks))
+    parties.run("south", "validate", "1", "--repeat")
+    assert client.validation(1).sites == 3
 
 
 def wait_for_the_last_decision(parties: Parties, digest: str) -> None:

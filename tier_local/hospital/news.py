@@ -13,7 +13,8 @@ def list_task_news(hospital: Hospital) -> list[TaskNews]:
     """Return each task's turn and waits. The hospital's own obstacle counts even if the task goes on."""
     name, news = hospital.settings.name, []
     for task in hospital.list_tasks():
-        waits, turn = task.waits, None
+        # Staff who have refused a task are not reminded of it.
+        waits, turn = [] if task.state == "refused" else task.waits, None
         if task.state not in ("refused", "finished") and task.obstacle and task.obstacle not in _CHOSEN:
             own = Wait(party="hospital", name=name, cause=task.obstacle, since_unix_s=task.since_unix_s)
             waits = [own, *(each for each in waits if (each.party, each.name) != (own.party, own.name))]

@@ -75,7 +75,7 @@ class TaskView:
             obstacle=own.obstacle,
             remedy=remedy,
             since_unix_s=own.since_unix_s,
-            waits=self._list_waits(offer, own) if offer and state != "refused" else [],
+            waits=self._list_waits(offer, own) if offer else [],
             grant=self.policy.grants.get(digest),
         )
 
@@ -93,6 +93,11 @@ class TaskView:
         return next((each for each in offer.waits if (each.party, each.name, each.cause) == own), None)
 
     def _list_waits(self, offer: Offer, own: Participation) -> list[Wait]:
+        if own.decision == "refused":
+            # The task's other waits no longer concern this hospital.
+            refusals = [each for each in offer.waits if each.cause in ("refused", "hospitals_refused")]
+            is_needed = any((each.party, each.name) == ("hospital", self.site.site) for each in refusals)
+            return refusals if is_needed else []
         if offer.is_over:
             return list(filter(None, [self._find_undelivered(offer)]))
         if lost := self._find_disconnection():

@@ -13,6 +13,7 @@ from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tests.support.task_specs import changed, task_spec
+from tier_local.hospital.news import list_task_news
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site
 from tier_local.models.model_cache import model_path
@@ -154,6 +155,20 @@ def test_a_finished_task_waits_until_its_model_has_arrived(network: Network) -> 
     (folder := network.hospital.settings.state_folder / FINAL_MODELS_FOLDER).mkdir()
     (folder / f"{SPEC.digest}.safetensors").touch()
     assert [(each.obstacle, each.waits) for each in network.hospital.list_tasks()] == [(None, [])]
+
+
+@pytest.mark.parametrize("refuser", ["one", "two"])
+def test_a_hospital_sees_whether_its_refusal_keeps_the_network_out(network: Network, refuser: str) -> None:
+    network.offer()
+    network.hospital.refuse_task(SPEC.digest)
+    refusals = [
+        Wait(party="network", name="aurora", cause="hospitals_refused", since_unix_s=9),
+        Wait(party="hospital", name=refuser, cause="refused", since_unix_s=8),
+    ]
+    network.offer(waits=(*refusals, Wait(party="hub", cause="not_connected", since_unix_s=9)))
+    (task,), (news,) = network.hospital.list_tasks(), list_task_news(network.hospital)
+    assert (task.state, task.waits) == ("refused", refusals if refuser == "one" else [])
+    assert not news.waits
 
 
 def test_a_refusal_is_repeated_after_the_end(network: Network) -> None:
