@@ -18,7 +18,7 @@ import pytest
 
 from collegium.machine.units import COLLEGIUM_PROGRAM
 from contracts.digests import file_digest
-from tests.deploy.machines import Machine, machines, run_together
+from tests.deploy.machines import Machine, boot, machines, run_together
 from tests.deploy.pages import Page
 from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts
@@ -77,6 +77,16 @@ def wait_for(machine: Machine, path: str, condition: str) -> Any:
     return json.loads(output)
 
 
+def read_property(machine: Machine, name: str) -> set[str]:
+    """Return the values that a systemd property has among a single hospital's services."""
+    return set(machine.run(f"systemctl show --value -p {name} {SERVICES}").split())
+
+
+def stop_services(machine: Machine) -> None:
+    machine.run("systemctl stop collegium.target")
+    until(lambda: read_property(machine, "MainPID") == {"0"}, WAIT_S, "the services to stop")
+
+
 @pytest.fixture(scope="module")
 def pilot(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pilot]:
     folder, names = tmp_path_factory.mktemp("pilot"), ["hub", *HOSPITALS]
@@ -131,26 +141,21 @@ def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
 
 def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:
     machine = pilot["aurora"]
-
-    def read_property(name: str) -> set[str]:
-        return set(machine.run(f"systemctl show --value -p {name} {SERVICES}").split())
-
-    assert read_property("User") == {"collegium-node", "collegium-server", "collegium-hospital"}
-    assert read_property("ActiveState") == {"active"}
-    machine.run("systemctl stop collegium.target")
-    until(lambda: read_property("MainPID") == {"0"}, WAIT_S, "the services to stop")
+    assert read_property(machine, "User") == {"collegium-node", "collegium-server", "collegium-hospital"}
+    assert read_property(machine, "ActiveState") == {"active"}
+    stop_services(machine)
     key = machine.file("/var/lib/collegium-hospital/kit/startup/client.key")
     before = key.read_bytes()
     machine.run("collegium node join --invite ~/aurora.invite --start")
     assert wait_for(machine, "status", ".problems == []")["name"] == "aurora"
-    assert (read_property("ActiveState"), key.read_bytes()) == ({"active"}, before)
+    assert (read_property(machine, "ActiveState"), key.read_bytes()) == ({"active"}, before)
 
 
 def test_single_hospital_upgrades_both_roles(pilot: Pilot) -> None:
     machine, upgrade = pilot["boreas"], Page("maintenance.md")["upgrade"]
     machine.follow(upgrade.replace("deploy/install.sh", "true"), ROLES="node hospital")
     assert wait_for(machine, "status", ".problems == []")["name"] == "boreas"
-    assert set(machine.run(f"systemctl is-active {SERVICES}").split()) == {"active"}
+    assert read_property(machine, "ActiveState") == {"active"}
 
 
 def test_single_hospital_renews_its_key_with_an_invite(pilot: Pilot) -> None:
@@ -161,3 +166,25 @@ def test_single_hospital_renews_its_key_with_an_invite(pilot: Pilot) -> None:
     assert key != old_key
     until(lambda: run_json(machine, "node hospital list")["items"][0]["is_connected"], WAIT_S, "the site")
     assert run_json(machine, "node hospital list")["items"][0]["key_fingerprint"] == key
+
+
+def test_single_hospital_is_restored_onto_a_new_machine(pilot: Pilot, tmp_path: Path) -> None:
+    old, page = pilot["boreas"], Page("maintenance.md")
+    key = wait_for(old, "status", ".problems == []")["key_fingerprint"]
+    recipient = old.follow(page["key"], ROLE="node").strip()
+    old.follow(page["node backup"] + page["hospital backup"], RECIPIENT=recipient)
+    stop_services(old)
+    old.run("tar -cf ~/state.tar -C /var/lib/collegium-hospital state")
+    backups = "backup.key", "node-backup.zip.age", "hospital-backup.zip.age"
+
+    with boot(tmp_path, old.host, old.file("/etc/hosts").read_text()) as new:
+        install(new)
+        for file in (*backups, "boreas.invite", "stays.csv", "state.tar"):
+            old.copy(f"/root/{file}", new)
+        new.follow(page["single hospital restore"].replace("aurora", "boreas"))
+        assert wait_for(new, "status", '.problems == ["paused"]')["key_fingerprint"] == key
+        new.run("tar -xf ~/state.tar -C /srv; collegium hospital privacy recover --old-state /srv/state")
+        new.follow(page["hospital resumes"])
+        until(lambda: new.attempt("collegium node doctor")[0] == 0, WAIT_S, "the node")
+        assert read_property(new, "ActiveState") == {"active"}
+        stop_services(new)
