@@ -36,14 +36,17 @@ class Run:
     copy: Target
     output: Iterator[bytes]
 
-    def collegium(self, *arguments: str | Path) -> str:
-        done = subprocess.run(
+    def attempt(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
             [Path(sys.executable).with_name("collegium"), *arguments],
             env=os.environ | hub_environment(self.copy.layout),
             capture_output=True,
             text=True,
             check=False,
         )
+
+    def collegium(self, *arguments: str | Path) -> str:
+        done = self.attempt(*arguments)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
@@ -113,8 +116,15 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_exported(
         final = api.get("/v1/tasks/2/rounds/1").json()
     assert file_digest(download_file(admin, re.compile("^Weights"), tmp_path)) == final["aggregate_digest"]
     follow(admin, "by-hand")
-    run.collegium(
-        *("verify", "--bundle", download_file(admin, "Evidence bundle", tmp_path), "--task", "2"),
-        *("--signers", layout.pinned_council, "--deployment", layout.deployment),
-        *("--rpc-url", re.findall(r'rpc_url = "(.+)"', layout.hub_settings.read_text())[0]),
-    )
+
+    def verify_new_bundle() -> subprocess.CompletedProcess[str]:
+        return run.attempt(
+            *("verify", "--bundle", download_file(admin, "Evidence bundle", tmp_path), "--task", "2"),
+            *("--signers", layout.pinned_council, "--deployment", layout.deployment),
+            *("--rpc-url", re.findall(r'rpc_url = "(.+)"', layout.hub_settings.read_text())[0]),
+        )
+
+    # The running hub may anchor newer audit rows after the download, which outdates the bundle.
+    if (done := verify_new_bundle()).returncode == 3 and "newer than the bundle" in done.stdout:
+        done = verify_new_bundle()
+    assert done.returncode == 0, done.stdout + done.stderr
