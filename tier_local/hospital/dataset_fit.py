@@ -6,17 +6,28 @@ the task's author chooses the limits, so counts or positions of the values outsi
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from pydantic import BaseModel
 
 from contracts.digests import Digest
+from contracts.job import GrantedUse
 from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind
 from tier_local.data.mapping import ColumnMapping
-from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    InvalidRecordError,
+    Record,
+    RecordReader,
+    parse_record,
+)
+from tier_local.errors import PolicyRefusalError
+from tier_local.site.policy.budgets import Workload, round_down_count
+from tier_local.site.policy.schema import Policy
 
 
 class DatasetCheck(BaseModel):
@@ -92,6 +103,30 @@ def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance 
     if reasons.total() > len(records):
         return [f"most records are unusable ({reasons.most_common(1)[0][0]})"]
     return _find_contradictions(spec.data, records, provenance)
+
+
+def find_size_refusals(policy: Policy, spec: TaskSpec, lines: Mapping[str, int]) -> dict[GrantedUse, str]:
+    """Return the uses of an approved task for which a policy needs more records, each with the reason.
+
+    Args:
+        policy: The hospital's policy, with the task's grant.
+        spec: The task.
+        lines: The number of lines in each of the data set's files, by name.
+    """
+    training = lines.get(TRAINING_FILE, 0)
+    steps = spec.training.select_steps(round_down_count(training, policy.min_group_records), 1)
+    workloads: dict[GrantedUse, Workload] = {
+        "train": Workload(spec, training, steps, paid_steps=0),
+        "evaluate": Workload(spec, lines.get(HELDOUT_FILE, 0), steps=None, paid_steps=0),
+        "statistics": Workload(spec, sum(lines.values()), steps=None, paid_steps=0),
+    }
+    refusals = {}
+    for use in policy.grants[spec.digest].uses:
+        try:
+            workloads[use].require_records(policy)
+        except PolicyRefusalError as refusal:
+            refusals[use] = refusal.detail
+    return refusals
 
 
 def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) -> float:

@@ -6,7 +6,7 @@ are registered under the same name.
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +17,9 @@ from collegium.machine.errors import ConflictError
 from collegium.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
-from tier_local.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
+from tier_local.data.records import count_lines, hash_record_files, hash_record_lines, hash_record_mixtures
+from tier_local.errors import InvalidInputError
+from tier_local.hospital.dataset_fit import find_size_refusals
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
@@ -191,7 +193,7 @@ class DatasetProtection:
             measure_retained_share: Returns the share of the current patients that are among them.
 
         Raises:
-            ConflictError: They would break another task, the hospital has not agreed to what ends or is
+            ConflictError: They would break a task, the hospital has not agreed to what ends or is
                 extended, or the task needs a declaration that is missing.
         """
         with self._lock_policy() as policy:
@@ -236,6 +238,8 @@ class DatasetProtection:
                 )
             if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
                 self._require_fit(policy, new, spec)
+            if is_replacement:
+                self._require_enough_records(without_grants(policy, others), files)
             if extends_waiver:
                 # Tasks keep running while old and new files are mixed, also if a kill leaves them so.
                 current = old.restrict_to(hash_record_files(self.folder))
@@ -247,6 +251,26 @@ class DatasetProtection:
             kept = [each for each in tasks if is_replacement and each not in others]
             yield RegistrationEffects(revoked, _describe_decisions(kept, extends_waiver))
             self._save(policy, new)
+
+    def _require_enough_records(self, policy: Policy, files: Mapping[str, Sequence[bytes]]) -> None:
+        """Raise if a task has enough records now, but would not with these, as after a truncated export."""
+        old, new = {}, {name: len(lines) for name, lines in files.items()}
+        for name in files:
+            # A missing or empty file has no records to lose.
+            with suppress(InvalidInputError):
+                old[name] = count_lines(self.folder / name)
+        tasks = self._list_unexpired_tasks(policy)
+        for spec in (each for each in list_offered_tasks(self._site.state_folder) if each.digest in tasks):
+            before, after = (find_size_refusals(policy, spec, lines) for lines in (old, new))
+            if reasons := [
+                f"for the use {use}, {reason}" for use, reason in after.items() if use not in before
+            ]:
+                raise ConflictError(
+                    f"registering these records as {self.name} would break the task {spec.name} "
+                    f"({spec.digest}): {'; '.join(reasons)}. Check that the export is complete; to use it "
+                    "anyway, revoke the task first",
+                    "breaks_task",
+                )
 
     def _require_same_cohort(self, dataset: Dataset, measure_retained_share: Callable[[], float]) -> None:
         if not dataset.restrict_to(hash_record_files(self.folder)).privacy_waived:

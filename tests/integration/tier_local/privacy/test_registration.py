@@ -186,6 +186,28 @@ def test_one_unreadable_value_does_not_decide_an_approval(site: Site, private: D
     assert approve(site, private) == (200, None)
 
 
+@pytest.mark.parametrize("min_records", [8, 60], ids=["votes", "training"])
+def test_a_truncated_export_does_not_replace_the_records(
+    site: Site, private: DraftedTask, min_records: int
+) -> None:
+    rows = make_table(200, 3)
+    site.join(private, "stays", rows)
+    site.hospital.change_policy({"min_records": min_records}, None)
+    client, url = (
+        open_client(API, site.hospital.file),
+        f"/v1/tasks/{private.spec.digest}/dataset?register=true",
+    )
+    response = client.post(url, content=write_rows(site.home / "short.jsonl", rows[:30]).read_bytes())
+    assert (response.status_code, response.json()["code"]) == (409, "breaks_task")
+    for option in ("--refresh", "--revoke-others"):
+        assert register(site, rows[:30], "--dataset=stays", option, exit_code=3) == "breaks_task"
+    assert site.hospital.list_datasets()[0].records == 200
+
+    register(site, rows[:190], "--dataset=stays", "--refresh")
+    site.hospital.revoke_task(private.spec.digest)
+    register(site, rows[:30], "--dataset=stays", "--spec", private.file)
+
+
 def test_a_refresh_is_checked_against_the_other_tasks(
     site: Site, private: DraftedTask, per_record: DraftedTask
 ) -> None:
