@@ -96,6 +96,11 @@ def query_decisions(admin_kit: Kit, spec_digest: str) -> dict[str, Decision]:
     return {site: tasks[spec_digest].decision for site, tasks in reports.items() if spec_digest in tasks}
 
 
+def query_connected(admin_kit: Kit) -> set[str]:
+    """Return the hospitals that are reporting now. Raises as `post_offers`."""
+    return set(_ask_server(admin_kit, _NodeRequest(), b"").connected)
+
+
 def follow_offers(kit: Kit, site: SiteFile) -> NoReturn:
     """Keep a site's inbox in step with its network, and report its part in each task."""
     last_error = ""

@@ -31,7 +31,7 @@ from tier_local.network import Network, Roster
 from tier_local.nvflare.admin_session import CONNECT_SECONDS, admin_session
 from tier_local.provisioning.job_folder import write_job_folder
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.offer_channel import query_decisions
+from tier_local.provisioning.offer_channel import query_connected, query_decisions
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, JobStatus
 from tier_local.server.outcome import Outcome
@@ -80,10 +80,15 @@ def _select_sites(network: Network, job: Job) -> Network:
     if job.is_dry_run:
         return network
     assert network.admin_kit is not None
-    decisions = query_decisions(Kit.load(network.admin_kit), job.spec.digest)
+    decisions = query_decisions(kit := Kit.load(network.admin_kit), job.spec.digest)
     if job.kind in ("validate", "deliver"):
         # A hospital may join only for these.
-        return network.select_sites([name for name, each in decisions.items() if each == "refused"])
+        network = network.select_sites([name for name, each in decisions.items() if each == "refused"])
+        absent = {site.name for site in network.sites} - query_connected(kit)
+        if len(network.sites) - len(absent) < network.required_sites:
+            # The node tries again later. Waiting here would keep a job slot from its other tasks.
+            raise JobFailedError(f"too few hospitals are connected; absent: {', '.join(sorted(absent))}")
+        return network
     unready = [name for name, each in decisions.items() if each != "ready"]
     min_sites = 1 if job.kind == "statistics" else job.spec.training.count_required_sites(len(network.sites))
     return network.select_sites(unready, min_sites)

@@ -10,11 +10,12 @@ import numpy as np
 import pytest
 
 from contracts.adapter.manifest import Manifest
+from contracts.job import JobKind
 from tests.support.job_commands import run_job_command
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import task_spec
 from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError
-from tier_local.network import Network
+from tier_local.network import Network, Site
 from tier_local.report import ADAPTER_FILE, REPORT_FILE, TrainReport
 from tier_local.runners import commands, production
 from tier_local.server.dispatcher import INPUTS_FOLDER, Dispatcher, SubmittedJob
@@ -52,7 +53,9 @@ class FakeServer:
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeServer:
     server = FakeServer(tmp_path / "server")
     monkeypatch.setattr(production, "connect", lambda *_: contextlib.nullcontext((server, server.dispatcher)))
-    monkeypatch.setattr(production, "_select_sites", lambda network, _: network)
+    monkeypatch.setattr(production.Kit, "load", lambda _: None)
+    monkeypatch.setattr(production, "query_decisions", lambda *_: {"refuser": "refused"})
+    monkeypatch.setattr(production, "query_connected", lambda _: {"refuser"})
     monkeypatch.setattr(production, "LONG_POLL_S", 0.01)
     return server
 
@@ -140,6 +143,18 @@ def test_job_that_does_not_start_is_aborted_and_does_not_block_the_next(
     assert server.aborted == server.submitted
     server.status = "RUNNING"
     assert train(folder).last_loss_nats == 1.0
+
+
+@pytest.mark.parametrize("kind", ["deliver", "validate"])
+def test_the_end_of_a_task_does_not_wait_for_an_absent_hospital(
+    folder: Path, server: FakeServer, kind: JobKind
+) -> None:
+    network = Network.read(folder / "network.json")
+    network = network.model_copy(update={"sites": (*network.sites, Site(name="refuser"))})
+    job = commands.describe_job(kind, commands.read_spec(folder / "task.json"), folder / "parent")
+    with pytest.raises(JobFailedError):
+        commands.run_job(network, *job, folder / "out")
+    assert not server.submitted
 
 
 def test_full_disk_is_reported_to_the_caller(
