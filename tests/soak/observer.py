@@ -6,11 +6,13 @@ from typing import Any
 
 import httpx
 
-from contracts.api.lifecycle import Wait
+from contracts.api.lifecycle import EXPECTED_CAUSES, Wait
 from tests.soak.machines import Machines, Study, report
 
 HUB = "hub"
 LONG_WAIT_S = 60.0
+MAX_WORK_S = 60.0
+"""No phase of these small tasks needs more, so "working" does not explain a wait beyond that."""
 
 
 @dataclass
@@ -19,7 +21,7 @@ class Progress:
 
     position: object = None
     since_s: float = field(default_factory=time.monotonic)
-    shown: dict[str, set[str]] = field(default_factory=dict)
+    shown: dict[str, set[Wait]] = field(default_factory=dict)
     """By the APIs that have responded since the wait became long."""
 
     @property
@@ -65,7 +67,7 @@ class Observer:
             if progress.waited_s > LONG_WAIT_S:
                 for api in self.apis:
                     if (waits := self.read_waits(api, study)) is not None:
-                        progress.shown.setdefault(api, set()).update(each.describe() for each in waits)
+                        progress.shown.setdefault(api, set()).update(waits)
 
     def read_task(self, api: str, study: Study) -> Any:
         """Return a task's life cycle as one party shows it, or None if its API is down."""
@@ -84,9 +86,12 @@ class Observer:
     def _judge(self, study: Study, progress: Progress) -> None:
         if progress.waited_s > LONG_WAIT_S:
             wait = f"task {study.number} waited {progress.waited_s:.0f} s at {progress.position}"
-            report(wait + "".join(f"\n    {api}: {sorted(each)}" for api, each in progress.shown.items()))
-            for api in (api for api, each in progress.shown.items() if not each):
-                self.note_problem(f"{wait}; {api} showed no cause")
+            report(wait)
+            ignored = EXPECTED_CAUSES if progress.waited_s > MAX_WORK_S + LONG_WAIT_S else ()
+            for api, waits in progress.shown.items():
+                report(f"    {api}: {sorted({each.describe() for each in waits})}")
+                if all(each.cause in ignored for each in waits):
+                    self.note_problem(f"{wait}; {api} showed no cause")
 
     def _get(self, api: str, path: str) -> Any:
         url, headers = self.apis[api]
