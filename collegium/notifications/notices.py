@@ -49,6 +49,7 @@ class TaskNews:
         waits: For whom it waits.
         turn: What this party can do now, as a phrase such as "awaits your decision", or None.
         own: This party and its name. A wait for its decision is not reported beside its `turn`.
+        turn_unix_s: When the turn began, if it can recur and must then be reported again.
     """
 
     id: int | str
@@ -56,6 +57,7 @@ class TaskNews:
     waits: Sequence[Wait]
     turn: str | None = None
     own: tuple[Party, str | None] | None = None
+    turn_unix_s: float | None = None
 
 
 def quote_name(name: str) -> str:
@@ -70,7 +72,7 @@ def list_task_notices(tasks: Iterable[TaskNews], now_unix_s: float, stuck_after_
         number = f"Task {task.id}" if isinstance(task.id, int) else f"Task {task.id[:10]}"
         title = f"{number} ({quote_name(task.name)})" if task.name else number
         if task.turn is not None:
-            turns.append(Notice(f"{task.id} {task.turn}", f"{title} {task.turn}."))
+            turns.append(Notice(f"{task.id} {task.turn} {task.turn_unix_s}", f"{title} {task.turn}."))
         stuck += _describe_stuck(task, title, now_unix_s, stuck_after_s)
     return turns + stuck
 

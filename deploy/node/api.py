@@ -335,7 +335,7 @@ def _read_tasks(file: Path) -> list[TaskNews]:
         TaskNews(
             each.task or each.spec_digest,
             each.name,
-            each.waits,
+            [] if each.state == "refused" else each.waits,
             "awaits your decision" if each.state == "offered" else None,
             ("network", node.config.network_name),
         )

@@ -126,6 +126,10 @@ class TaskProgress(BaseModel):
     def from_tracked(cls, task: TrackedTask, outage: Wait | None) -> Self:
         """Describe a task of the running node's list. `outage` is the wait for a node that is not running."""
         state, offer = task.derive_state(task.decision), task.offer
+        waits = list(offer.waits)
+        undelivered = [each for each in waits if each.cause == "undelivered"]
+        if outage and (undelivered or not offer.is_over):
+            waits = [*undelivered, outage]
         return cls(
             task=offer.task,
             name=task.name,
@@ -141,7 +145,7 @@ class TaskProgress(BaseModel):
                 )
                 for name, own in task.hospitals.items()
             ],
-            waits=[outage] if outage and not offer.is_over else list(offer.waits),
+            waits=waits,
         )
 
 

@@ -245,7 +245,7 @@ def _build_part(
         for hospital, each in sorted(report.hospitals.items() if report else ())
     )
     reported = report.waits if report else ()
-    waits = tuple(each for each in reported if not is_over or each.cause == "undelivered")
+    waits = reported if not is_over or any(each.cause == "undelivered" for each in reported) else ()
     return NetworkPartResponse(
         node=node, name=name, decision=decision, since_unix_s=since_unix_s, hospitals=hospitals, waits=waits
     )

@@ -115,6 +115,7 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
         deployed.create_task()
         parties.wait_for_states(digest, dict.fromkeys(SITES, "offered"))
+        refuse_as_an_operator(parties, digest)
         for party in PARTITION:
             parties.run(party, "approve", "--task=1", "--yes")
         refuse_as_a_whole_network(parties, digest)
@@ -197,6 +198,15 @@ def count_records(parties: Parties, template: str) -> None:
     assert parties.hospitals["north-1"].read_policy().grants[template].uses == ("statistics",)
     parties.wait_for("the counts", lambda: len(list(parties.hub.client.statistics(template))) == 2)
     assert sorted(each.statistics.sites for each in parties.hub.client.statistics(template)) == [1, 2]
+
+
+def refuse_as_an_operator(parties: Parties, digest: str) -> None:
+    def has_heard() -> bool:
+        waits = parties.find_task("north-1", digest).waits
+        return [(each.name, each.cause) for each in waits] == [("north", "refused")]
+
+    parties.run("north", "refuse", "--task=1")
+    parties.wait_for("the hospital to show its network's refusal", has_heard)
 
 
 def refuse_as_a_whole_network(parties: Parties, digest: str) -> None:

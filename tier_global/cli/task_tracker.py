@@ -169,6 +169,8 @@ class TaskTracker:
             for number, view in self._select_views():
                 if not view.is_over:
                     self._load_spec(view.terms.spec_digest, partial(self._download, max_bytes=MAX_SPEC_BYTES))
+                # A delivery needs the hub too, so its outage must be noticed.
+                if not view.is_over or self.awaits_delivery(number):
                     self._read_lifecycle(number, view)
             if self._clock.monotonic_s() >= self._templates_due_s:
                 self._templates_due_s = self._clock.monotonic_s() + _TEMPLATES_INTERVAL_S
@@ -260,7 +262,8 @@ class TaskTracker:
         # The hospitals get the waits that follow from their reports in a second call, if those have changed.
         sent = {each.key: each.offer.waits for each in self.tasks}
         offers = [each.offer.model_copy(update={"waits": sent.get(each.key, ())}) for each in tasks]
-        network = self._offer(offers, b"")
+        if (network := self._offer(offers, b"")).reports is None:
+            self._outages.append((None, self._build_wait("network", "server_unreachable")))
         tasks[:] = map(partial(self._assess, network), tasks)
         wanted = {digest for each in offers for digest in each.files}
         for digest in wanted.intersection(network.reports.missing_files if network.reports else ()):
@@ -290,10 +293,10 @@ class TaskTracker:
         return task.model_copy(update={"is_due": task.is_due and spec is not None})
 
     def _add_waits(self, task: TrackedTask) -> TrackedTask:
-        if task.offer.is_over:
-            return self._add_delivery(task)
         earlier = next((each for each in self.tasks if each.key == task.key), None)
-        own = [*task.own_waits, *(wait for file, wait in self._outages if file in (None, *task.offer.files))]
+        if task.offer.is_over:
+            return self._add_final_waits(task, earlier.offer.waits if earlier else ())
+        own = [*task.own_waits, *self._list_outages(task)]
         if task.is_due or self.must_revoke(task):
             own.append(self._build_wait("network", "failed" if task.key in self.failed else "working"))
         own_waits = merge_waits(own, earlier.own_waits if earlier else ())
@@ -306,9 +309,21 @@ class TaskTracker:
         offer = task.offer.model_copy(update={"waits": merge_waits([*own_waits, *others])})
         return task.model_copy(update={"offer": offer, "own_waits": own_waits})
 
-    def _add_delivery(self, task: TrackedTask) -> TrackedTask:
+    def _add_final_waits(self, task: TrackedTask, earlier: Sequence[Wait]) -> TrackedTask:
+        """Add why a task that is over for this network has brought a hospital no model."""
         config, number = self._config, task.offer.task or 0
-        if not config.delivers_models or number not in select_deliveries(self._views, config.address):
-            return task
-        view = self._views[number]
-        return assess_delivery(task, read_delivered(config, number, view), view.ended_unix_s)
+        waits: Sequence[Wait] = ()
+        if (view := self._views.get(number)) is None:
+            waits = [each for each in earlier if each.cause in ("refused", "undelivered")]
+        elif task.decision == "refused" and not view.is_over:
+            waits = [self._build_wait("network", "refused")]
+        elif config.delivers_models and number in select_deliveries(self._views, config.address):
+            task = assess_delivery(task, read_delivered(config, number, view), view.ended_unix_s)
+            waits = task.own_waits
+        is_undelivered = any(each.cause == "undelivered" for each in waits)
+        waits = merge_waits([*waits, *self._list_outages(task)] if is_undelivered else waits, earlier)
+        offer = task.offer.model_copy(update={"waits": waits})
+        return task.model_copy(update={"offer": offer, "own_waits": waits if is_undelivered else ()})
+
+    def _list_outages(self, task: TrackedTask) -> list[Wait]:
+        return [wait for file, wait in self._outages if file in (None, *task.offer.files)]

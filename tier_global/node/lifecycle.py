@@ -215,8 +215,7 @@ def assess_delivery(task: TrackedTask, delivered: Collection[str], ended_unix_s:
     waits = tuple(
         Wait(party="hospital", name=site, cause="undelivered", since_unix_s=ended_unix_s) for site in missing
     )
-    offer = task.offer.model_copy(update={"waits": waits})
-    return task.model_copy(update={"offer": offer, "hospitals": task.hospitals | missing, "own_waits": waits})
+    return task.model_copy(update={"hospitals": task.hospitals | missing, "own_waits": waits})
 
 
 def _is_awaited(own: Participation, offer: Offer, now_unix_s: int) -> bool:

@@ -3,7 +3,7 @@
 from collegium.notifications.notices import TaskNews
 from contracts.api.lifecycle import Wait, WaitCause
 from tier_local.hospital.operations import Hospital
-from tier_local.site.final_models import has_final_model
+from tier_local.site.final_models import find_arrival_unix_s
 
 _CHOSEN: tuple[WaitCause, ...] = ("paused", "outside_hours", "statistics_only")
 """The obstacles that a hospital has chosen itself. They are reported only if the task waits for them."""
@@ -13,8 +13,9 @@ def list_task_news(hospital: Hospital) -> list[TaskNews]:
     """Return each task's turn and waits. The hospital's own obstacle counts even if the task goes on."""
     name, news = hospital.settings.name, []
     for task in hospital.list_tasks():
-        # Staff who have refused a task are not reminded of it.
-        waits, turn = [] if task.state == "refused" else task.waits, None
+        is_out = task.state == "refused" or (task.state == "finished" and task.grant is None)
+        # Staff are not reminded of a task in which they take no part.
+        waits, turn, arrival_unix_s = [] if is_out else task.waits, None, None
         if task.state not in ("refused", "finished") and task.obstacle and task.obstacle not in _CHOSEN:
             own = Wait(party="hospital", name=name, cause=task.obstacle, since_unix_s=task.since_unix_s)
             waits = [own, *(each for each in waits if (each.party, each.name) != (own.party, own.name))]
@@ -22,7 +23,10 @@ def list_task_news(hospital: Hospital) -> list[TaskNews]:
             turn = (
                 "asks for counts, and awaits your decision" if task.is_feasibility else "awaits your decision"
             )
-        elif has_final_model(hospital.settings.state_folder, task.digest):
-            turn = "has delivered its final model"
-        news.append(TaskNews(task.task or task.digest, task.name, waits, turn, ("hospital", name)))
+        elif task.obstacle != "undelivered":
+            arrival_unix_s = find_arrival_unix_s(hospital.settings.state_folder, task.digest)
+            turn = None if arrival_unix_s is None else "has delivered its final model"
+        news.append(
+            TaskNews(task.task or task.digest, task.name, waits, turn, ("hospital", name), arrival_unix_s)
+        )
     return news

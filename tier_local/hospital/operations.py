@@ -585,6 +585,7 @@ class Hospital:
 
     def describe_final_model(self, spec: TaskSpec) -> FinalModel:
         """Hash the model that the network has delivered for a task."""
+        self._require_delivered(spec)
         digest = digest_chunks(self._iter_final_model(spec))
         return FinalModel(digest=digest, size_bytes=spec.parent_manifest.file_bytes)
 
@@ -608,6 +609,8 @@ class Hospital:
         """
         self.require_approved(spec)
         if model is None:
+            if digest is None:
+                self._require_delivered(spec)
             # A copy, because the site's jobs could change the file after it is checked.
             model = mmap_chunks(self._iter_final_model(spec))
         elif digest is None:
@@ -950,6 +953,14 @@ class Hospital:
                 message = "patients have withdrawn, so the file needs a patient column to leave them out"
                 raise ConflictError(message, "no_patient_column")
             return list(map(ledger.hash_patient, identifiers))
+
+    def _require_delivered(self, spec: TaskSpec) -> None:
+        """Raise while the node owes the site a model, because the one that it has may be outdated."""
+        if self._read_task_view().summarize(spec.digest, None).obstacle == "undelivered":
+            raise NotFoundError(
+                f"the network has not delivered the current model of the task {spec.digest}; "
+                "`collegium hospital tasks` shows why"
+            )
 
     def _iter_final_model(self, spec: TaskSpec) -> Iterator[bytes]:
         try:

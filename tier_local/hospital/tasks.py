@@ -6,7 +6,6 @@ from pydantic import BaseModel
 
 from contracts.api.lifecycle import Offer, Participation, TaskState, Wait, WaitCause, derive_state
 from contracts.task import TaskSpec
-from tier_local.site.final_models import has_final_model
 from tier_local.site.offers import MAX_SILENCE_S, Assessment, InboxState, assess_task
 from tier_local.site.policy.schema import Grant, Policy
 from tier_local.site.settings import SiteFile
@@ -86,8 +85,8 @@ class TaskView:
         return Wait(party="hospital", name=self.site.site, cause="not_connected", since_unix_s=contact_unix_s)
 
     def _find_undelivered(self, offer: Offer) -> Wait | None:
-        digest = offer.spec_digest
-        if digest not in self.policy.grants or has_final_model(self.site.state_folder, digest):
+        # Only the node knows: a model that the site has may be from a voided round, or an earlier task.
+        if offer.spec_digest not in self.policy.grants:
             return None
         own = ("hospital", self.site.site, "undelivered")
         return next((each for each in offer.waits if (each.party, each.name, each.cause) == own), None)
@@ -99,16 +98,23 @@ class TaskView:
             is_needed = any((each.party, each.name) == ("hospital", self.site.site) for each in refusals)
             return refusals if is_needed else []
         if offer.is_over:
-            return list(filter(None, [self._find_undelivered(offer)]))
+            others = [each for each in offer.waits if each.party != "hospital"]
+            if undelivered := self._find_undelivered(offer):
+                return [undelivered, *(self._list_outages() or others)]
+            return [each for each in others if each.cause == "refused"]
+        # The network has not heard yet of what the staff did a moment ago.
+        return self._list_outages() or [
+            each
+            for each in offer.waits
+            if (each.party, each.name) != ("hospital", self.site.site) or each.cause == own.obstacle
+        ]
+
+    def _list_outages(self) -> list[Wait]:
+        """Return why the network's last offers are out of date, if they are."""
         if lost := self._find_disconnection():
             if self.is_site_running:
                 return [Wait(party="network", cause="not_connected", since_unix_s=lost.since_unix_s)]
             return [lost]
         if (silent_unix_s := self.inbox.node_silent_since_unix_s) is not None:
             return [Wait(party="network", cause="not_connected", since_unix_s=silent_unix_s)]
-        # The network has not heard yet of what the staff did a moment ago.
-        return [
-            each
-            for each in offer.waits
-            if (each.party, each.name) != ("hospital", self.site.site) or each.cause == own.obstacle
-        ]
+        return []

@@ -37,6 +37,9 @@ from tier_local.server.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, J
 from tier_local.server.outcome import Outcome
 
 _SUBMITTED, _FINISHED_PREFIX = "SUBMITTED", "FINISHED"
+_FINAL_JOBS = ("validate", "deliver")
+_RECONNECT_S = 30.0
+"""Time for the hospitals to reconnect, as after a restart of the server."""
 _KEEPALIVE_S = 300.0
 """NVFlare ends an admin session after 30 minutes without a command. Calls to the dispatcher do not count."""
 
@@ -65,6 +68,9 @@ def run_deployed(
         _check_cancelled(out)
         with connect(network, job.deadline_unix_s) as (session, dispatcher):
             roster = _select_sites(network, job).build_roster(job.deadline_unix_s)
+            if job.kind in _FINAL_JOBS and _must_submit(dispatcher.wait(key, None, 0)):
+                # The node tries again later. Waiting longer would keep a job slot from its other tasks.
+                call_with_retry(lambda: _require_connected(network, roster), JobFailedError, _RECONNECT_S)
             return _RemoteJob(job, roster, inputs, out, idle_timeout_s, key, session, dispatcher).run()
 
     return call_with_retry(run, ServerUnavailableError, job.deadline_unix_s - time.time())
@@ -75,20 +81,27 @@ def _check_cancelled(out: Path) -> None:
         raise DeadlineExceededError("the round's phase has ended without this job")
 
 
+def _must_submit(status: JobStatus) -> bool:
+    is_active = status.state in ("starting", "running")
+    return not is_active and (status.outcome is None or status.outcome.failure is not None)
+
+
+def _require_connected(network: Network, roster: Roster) -> None:
+    assert network.admin_kit is not None
+    absent = set(roster.sites) - query_connected(Kit.load(network.admin_kit))
+    if len(roster.sites) - len(absent) < roster.min_sites:
+        raise JobFailedError(f"too few hospitals are connected; absent: {', '.join(sorted(absent))}")
+
+
 def _select_sites(network: Network, job: Job) -> Network:
     """Leave out the hospitals that are not ready for a task, so that they start no process."""
     if job.is_dry_run:
         return network
     assert network.admin_kit is not None
-    decisions = query_decisions(kit := Kit.load(network.admin_kit), job.spec.digest)
-    if job.kind in ("validate", "deliver"):
+    decisions = query_decisions(Kit.load(network.admin_kit), job.spec.digest)
+    if job.kind in _FINAL_JOBS:
         # A hospital may join only for these.
-        network = network.select_sites([name for name, each in decisions.items() if each == "refused"])
-        absent = {site.name for site in network.sites} - query_connected(kit)
-        if len(network.sites) - len(absent) < network.required_sites:
-            # The node tries again later. Waiting here would keep a job slot from its other tasks.
-            raise JobFailedError(f"too few hospitals are connected; absent: {', '.join(sorted(absent))}")
-        return network
+        return network.select_sites([name for name, each in decisions.items() if each == "refused"])
     unready = [name for name, each in decisions.items() if each != "ready"]
     min_sites = 1 if job.kind == "statistics" else job.spec.training.count_required_sites(len(network.sites))
     return network.select_sites(unready, min_sites)
@@ -135,7 +148,7 @@ class _RemoteJob:
 
     def run(self) -> tuple[Outcome, memoryview | None]:
         status = self._wait(self.dispatcher.wait(self.key, None, 0))
-        if status.outcome is None or status.outcome.failure is not None:
+        if _must_submit(status):
             status = self._wait(self._submit())
         if status.outcome is None:
             raise ServerUnavailableError("the federation's server restarted and lost the job")

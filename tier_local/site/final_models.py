@@ -7,7 +7,7 @@ import os
 import shutil
 import stat
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from collegium.system.checks import MIN_FREE_BYTES
@@ -46,9 +46,11 @@ def store_final_model(
         sync_folder(folder)
 
 
-def has_final_model(state_folder: Path, spec_digest: str) -> bool:
-    """Return whether a model has arrived for a task, without opening it."""
-    return os.path.lexists(state_folder / FINAL_MODELS_FOLDER / f"{spec_digest}.safetensors")
+def find_arrival_unix_s(state_folder: Path, spec_digest: str) -> float | None:
+    """Return when a task's model arrived, or None if none has. Does not open it."""
+    with suppress(OSError):
+        return (state_folder / FINAL_MODELS_FOLDER / f"{spec_digest}.safetensors").lstat().st_mtime
+    return None
 
 
 def iter_final_model(state_folder: Path, spec: TaskSpec) -> Iterator[bytes]:

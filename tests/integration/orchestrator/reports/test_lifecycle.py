@@ -193,10 +193,13 @@ def test_a_missing_model_shows_for_as_long_as_its_node_reports_it(scenario: Scen
     scenario.set_up_task()
     scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
     wait = {"party": "hospital", "name": "Aare East", "cause": "undelivered", "since_unix_s": 1}
-    hub.report(AARE, "ready", {"East": "ready undelivered", "West": "ready paused"}, waits=[wait])
+    outage = {"party": "network", "name": "Aare", "cause": "server_unreachable", "since_unix_s": 2}
+    hub.report(AARE, "ready", {"East": "ready undelivered", "West": "ready paused"}, waits=[wait, outage])
     part = hub.read().networks[0]
     assert [each.obstacle for each in part.hospitals or ()] == ["undelivered", None]
-    assert [each.model_dump() for each in part.waits] == [wait]
+    assert [each.model_dump() for each in part.waits] == [wait, outage]
+    page = signed_in_client(scenario, hub.app, "operator", AARE).get("/tasks/1").text
+    assert 'data-wait="network-server_unreachable"' in page
     assert hub.put(AARE) == 200
     part = hub.read().networks[0]
     assert (part.waits, {each.obstacle for each in part.hospitals or ()}) == ((), {None})

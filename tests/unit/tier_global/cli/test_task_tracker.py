@@ -96,14 +96,35 @@ def test_a_finished_task_waits_for_the_hospitals_that_lack_its_model(node: Node)
     node.track(lambda _: ended)
     (task,) = node.tracker.tasks
     expected = Wait(party="hospital", name="lacks", cause="undelivered", since_unix_s=9)
-    assert task.offer.waits == task.to_report().waits == (expected,)
+    undelivered, outage = task.to_report().waits
+    assert (undelivered, outage.party) == (expected, "hub")
+    assert task.offer.waits == (undelivered, outage)
     assert node.tracker.awaits_delivery(1)
+
+    node.network = node.network.model_copy(update={"reports": None})
+    node.track(lambda _: ended)
+    *earlier, latest = node.tracker.tasks[0].offer.waits
+    assert (earlier, latest.cause) == ([undelivered, outage], "server_unreachable")
+
+    restarted = Node(node.config.file.parent)
+    restarted.track(Mock(side_effect=ChainUnavailableError("down")))
+    assert [each.party for each in restarted.tracker.tasks[0].offer.waits] == ["hospital", "chain"]
 
     file.write_text('["has", "lacks"]')
     node.track(lambda _: ended)
     (task,) = node.tracker.tasks
     assert (task.offer.waits, task.hospitals["lacks"].obstacle) == ((), None)
     assert not node.tracker.awaits_delivery(1)
+
+
+def test_the_hospitals_learn_of_the_operators_refusal_while_the_task_is_open(node: Node) -> None:
+    node.decisions.write(1, "refused")
+    node.track(lambda _: VIEW)
+    assert [(each.party, each.cause) for each in node.tracker.tasks[0].offer.waits] == [
+        ("network", "refused")
+    ]
+    node.track(lambda _: replace(VIEW, ended_unix_s=9))
+    assert node.tracker.tasks[0].offer.waits == ()
 
 
 def test_leaving_ends_an_approval_that_is_not_signed_yet(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -56,6 +56,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeServer:
     monkeypatch.setattr(production.Kit, "load", lambda _: None)
     monkeypatch.setattr(production, "query_decisions", lambda *_: {"refuser": "refused"})
     monkeypatch.setattr(production, "query_connected", lambda _: {"refuser"})
+    monkeypatch.setattr(production, "_RECONNECT_S", 0.01)
     monkeypatch.setattr(production, "LONG_POLL_S", 0.01)
     return server
 

@@ -1,6 +1,7 @@
 """Offers reach a hospital, and its reports reach the server, without a job."""
 
 import json
+import os
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -8,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from collegium.cli.output import CommandError
+from collegium.machine.errors import NotFoundError
+from collegium.notifications.notices import list_task_notices
 from contracts.api.lifecycle import MAX_TASKS, Offer, OfferList, Participation, Wait
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
@@ -152,9 +155,53 @@ def test_a_finished_task_waits_until_its_model_has_arrived(network: Network) -> 
     (task,) = network.hospital.list_tasks()
     assert (task.state, task.obstacle, task.waits) == ("finished", "undelivered", [own])
 
-    (folder := network.hospital.settings.state_folder / FINAL_MODELS_FOLDER).mkdir()
-    (folder / f"{SPEC.digest}.safetensors").touch()
+    outage = Wait(party="hub", cause="not_connected", since_unix_s=9)
+    network.offer(is_over=True, waits=(other, own, outage))
+    assert network.hospital.list_tasks()[0].waits == [own, outage]
+    network.offer(is_over=True, waits=(other, outage))
     assert [(each.obstacle, each.waits) for each in network.hospital.list_tasks()] == [(None, [])]
+
+
+def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Network) -> None:
+    hospital = network.hospital
+    network.get_ready()
+    network.offer()
+    (folder := hospital.settings.state_folder / FINAL_MODELS_FOLDER).mkdir()
+
+    def list_notices() -> list[str]:
+        return [each.key for each in list_task_notices(list_task_news(hospital), 0, 300)]
+
+    def deliver(version: int) -> None:
+        model = bytes([version]) * SPEC.parent_manifest.file_bytes
+        (file := folder / f"{SPEC.digest}.safetensors").write_bytes(model)
+        os.utime(file, (version, version))
+        network.offer(is_over=True)
+        assert hospital.describe_final_model(SPEC).digest == sha256_digest(model)
+
+    deliver(1)
+    (first,) = list_notices()
+    owed = Wait(party="hospital", name="one", cause="undelivered", since_unix_s=9)
+    network.offer(is_over=True, waits=(owed,))
+    assert (hospital.list_tasks()[0].waits, list_notices()) == ([owed], [])
+    with pytest.raises(NotFoundError):
+        hospital.describe_final_model(SPEC)
+    with pytest.raises(NotFoundError):
+        hospital.personalize(SPEC, None, None, None, print)
+
+    deliver(2)
+    (second,) = list_notices()
+    assert second != first
+
+
+@pytest.mark.parametrize("has_approved", [False, True])
+def test_a_hospital_sees_that_its_network_has_refused(network: Network, has_approved: bool) -> None:
+    network.offer()
+    if has_approved:
+        network.approve()
+    refusal = Wait(party="network", name="aurora", cause="refused", since_unix_s=9)
+    network.offer(is_over=True, waits=(refusal,))
+    (task,), (news,) = network.hospital.list_tasks(), list_task_news(network.hospital)
+    assert (task.waits, news.waits) == ([refusal], [refusal] if has_approved else [])
 
 
 @pytest.mark.parametrize("refuser", ["one", "two"])
