@@ -6,8 +6,9 @@ the task's author chooses the limits, so counts or positions of the values outsi
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from pydantic import BaseModel
 
@@ -17,14 +18,7 @@ from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind
 from tier_local.data.mapping import ColumnMapping
-from tier_local.data.records import (
-    HELDOUT_FILE,
-    TRAINING_FILE,
-    InvalidRecordError,
-    Record,
-    RecordReader,
-    parse_record,
-)
+from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import Workload, round_down_count
 from tier_local.site.policy.schema import Policy
@@ -50,6 +44,14 @@ class Provenance(BaseModel):
     data: Data
     has_patient_column: bool
     check: DatasetCheck
+
+
+class DatasetSize(NamedTuple):
+    """The number of records in each part of a data set."""
+
+    training: int
+    heldout: int
+    test: int
 
 
 def find_conflicts(stored: Data, wanted: Data) -> Iterator[str]:
@@ -105,28 +107,13 @@ def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance 
     return _find_contradictions(spec.data, records, provenance)
 
 
-def find_size_refusals(policy: Policy, spec: TaskSpec, lines: Mapping[str, int]) -> dict[GrantedUse, str]:
-    """Return the uses of an approved task for which a policy needs more records, each with the reason.
-
-    Args:
-        policy: The hospital's policy, with the task's grant.
-        spec: The task.
-        lines: The number of lines in each of the data set's files, by name.
-    """
-    training = lines.get(TRAINING_FILE, 0)
-    steps = spec.training.select_steps(round_down_count(training, policy.min_group_records), 1)
-    workloads: dict[GrantedUse, Workload] = {
-        "train": Workload(spec, training, steps, paid_steps=0),
-        "evaluate": Workload(spec, lines.get(HELDOUT_FILE, 0), steps=None, paid_steps=0),
-        "statistics": Workload(spec, sum(lines.values()), steps=None, paid_steps=0),
-    }
-    refusals = {}
-    for use in policy.grants[spec.digest].uses:
-        try:
-            workloads[use].require_records(policy)
-        except PolicyRefusalError as refusal:
-            refusals[use] = refusal.detail
-    return refusals
+def find_shortfalls(old: DatasetSize, new: DatasetSize, policy: Policy, spec: TaskSpec) -> list[str]:
+    """Return why the new records are too few for an approved task, in the uses for which the old suffice."""
+    return [
+        f"for the use {use}, {reason}"
+        for use in policy.grants[spec.digest].uses
+        if (reason := _find_shortfall(new, policy, spec, use)) and not _find_shortfall(old, policy, spec, use)
+    ]
 
 
 def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) -> float:
@@ -134,6 +121,17 @@ def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) ->
     patients = {each.patient or each.identity for each in old}
     lost = patients.difference(each.patient or each.identity for each in map(parse_record, new_lines))
     return 1 - len(lost) / max(1, len(patients))
+
+
+def _find_shortfall(size: DatasetSize, policy: Policy, spec: TaskSpec, use: GrantedUse) -> str | None:
+    records = {"train": size.training, "evaluate": size.heldout, "statistics": sum(size)}[use]
+    rounded = round_down_count(records, policy.min_group_records)
+    steps = spec.training.select_steps(rounded, 1) if use == "train" else None
+    try:
+        Workload(spec, records, steps, paid_steps=0).require_records(policy)
+    except PolicyRefusalError as refusal:
+        return refusal.detail
+    return None
 
 
 def _find_contradictions(data: Data, records: Iterable[Record], provenance: Provenance | None) -> list[str]:

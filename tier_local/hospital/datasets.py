@@ -6,7 +6,7 @@ are registered under the same name.
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,9 +17,7 @@ from collegium.machine.errors import ConflictError
 from collegium.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
-from tier_local.data.records import count_lines, hash_record_files, hash_record_lines, hash_record_mixtures
-from tier_local.errors import InvalidInputError
-from tier_local.hospital.dataset_fit import find_size_refusals
+from tier_local.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
@@ -178,6 +176,7 @@ class DatasetProtection:
         files: Mapping[str, Sequence[bytes]],
         choices: Registration,
         find_misfits: Callable[[TaskSpec], list[str]],
+        find_shortfalls: Callable[[Policy, TaskSpec], list[str]],
         measure_retained_share: Callable[[], float],
     ) -> Iterator[RegistrationEffects]:
         """Guard a block that writes the records for a task, and yield what that does to earlier decisions.
@@ -190,6 +189,7 @@ class DatasetProtection:
             files: The lines that the block writes, by file name.
             choices: The hospital's declaration about them, and its decision about the other tasks.
             find_misfits: Returns the reasons why another task cannot use them.
+            find_shortfalls: Returns the reasons why they are too few for a task that has enough now.
             measure_retained_share: Returns the share of the current patients that are among them.
 
         Raises:
@@ -239,7 +239,7 @@ class DatasetProtection:
             if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
                 self._require_fit(policy, new, spec)
             if is_replacement:
-                self._require_enough_records(without_grants(policy, others), files)
+                self._require_enough_records(without_grants(policy, others), find_shortfalls)
             if extends_waiver:
                 # Tasks keep running while old and new files are mixed, also if a kill leaves them so.
                 current = old.restrict_to(hash_record_files(self.folder))
@@ -252,23 +252,16 @@ class DatasetProtection:
             yield RegistrationEffects(revoked, _describe_decisions(kept, extends_waiver))
             self._save(policy, new)
 
-    def _require_enough_records(self, policy: Policy, files: Mapping[str, Sequence[bytes]]) -> None:
-        """Raise if a task has enough records now, but would not with these, as after a truncated export."""
-        old, new = {}, {name: len(lines) for name, lines in files.items()}
-        for name in files:
-            # A missing or empty file has no records to lose.
-            with suppress(InvalidInputError):
-                old[name] = count_lines(self.folder / name)
+    def _require_enough_records(
+        self, policy: Policy, find_shortfalls: Callable[[Policy, TaskSpec], list[str]]
+    ) -> None:
         tasks = self._list_unexpired_tasks(policy)
-        for spec in (each for each in list_offered_tasks(self._site.state_folder) if each.digest in tasks):
-            before, after = (find_size_refusals(policy, spec, lines) for lines in (old, new))
-            if reasons := [
-                f"for the use {use}, {reason}" for use, reason in after.items() if use not in before
-            ]:
+        for spec in list_offered_tasks(self._site.state_folder):
+            if spec.digest in tasks and (reasons := "; ".join(find_shortfalls(policy, spec))):
                 raise ConflictError(
                     f"registering these records as {self.name} would break the task {spec.name} "
-                    f"({spec.digest}): {'; '.join(reasons)}. Check that the export is complete; to use it "
-                    "anyway, revoke the task first",
+                    f"({spec.digest}): {reasons}. Check that the export is complete; to use it anyway, "
+                    "revoke the task first",
                     "breaks_task",
                 )
 

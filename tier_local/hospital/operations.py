@@ -43,9 +43,11 @@ from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
 from tier_local.files import mmap_chunks
 from tier_local.hospital.dataset_fit import (
     DatasetCheck,
+    DatasetSize,
     Provenance,
     find_conflicts,
     find_misfits,
+    find_shortfalls,
     measure_retained_share,
 )
 from tier_local.hospital.datasets import DatasetProtection, Registration
@@ -893,11 +895,13 @@ class Hospital:
         provenance = Provenance(
             records_digest=digest, data=spec.data, has_patient_column=bool(hashes), check=check
         )
+        size = DatasetSize(*(len(files[name]) for name in RECORD_FILES))
         with dataset.registering(
             spec,
             files,
             choices,
             lambda other: find_misfits(other, chain(*files.values()), provenance),
+            lambda policy, task: find_shortfalls(self._measure_size(dataset.folder), size, policy, task),
             lambda: measure_retained_share(self._open(dataset.folder).read_all(), chain(*files.values())),
         ) as effects:
             (file := self._get_provenance_file(dataset.name)).parent.mkdir(mode=0o700, exist_ok=True)
@@ -905,6 +909,14 @@ class Hospital:
             write_lines(dataset.folder, files)
             checked.count_excluded().write(dataset.folder)
         return checked.summarize(split) | {"dataset": dataset.name, **asdict(effects)}
+
+    def _measure_size(self, folder: Path) -> DatasetSize:
+        counts = dict.fromkeys(RECORD_FILES, 0)
+        for name in counts:
+            # A missing or damaged file has no records to lose.
+            with suppress(InvalidInputError):
+                counts[name] = self._open(folder).count(name)
+        return DatasetSize(*counts.values())
 
     def _require_usable(self, spec: TaskSpec, name: str, policy: Policy, *, with_values: bool) -> None:
         (dataset := self.get_protection(name)).require_fit(policy, spec)
