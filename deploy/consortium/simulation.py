@@ -13,18 +13,19 @@ from collegium.cli.output import print_status, progress_bars
 from contracts.task.parent import Parent
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.consortium import Consortium, RoundResult
-from deploy.consortium.in_process import InProcessConsortium
+from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
 from deploy.consortium.poison import POISONING_BACKEND
 from tier_local.data.mapping import TomlSource
-from tier_local.data.records import TRAINING_FILE
+from tier_local.data.records import TRAINING_FILE, count_lines
 from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.results import FEDERATED
 from tier_local.files import make_output_folder
 from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.runners.in_process import build_site_file
+from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.simulated import ApprovalOptions
 from tier_local.tasks.check import CheckResult
 from tier_local.tasks.task import Task
@@ -102,7 +103,8 @@ def simulate(
         threads: CPU threads for a hospital. Default: all cores, or 1 if deployed.
 
     Raises:
-        InvalidInputError: The data, the task and the other arguments do not fit together.
+        InvalidInputError: The data, the task and the other arguments do not fit together, or the rounds
+            could exceed a daily limit of a hospital's policy.
         InnerRoundError: A hospital refused or failed.
     """
     task = _apply_overrides(task, rounds, seed, terms)
@@ -145,6 +147,7 @@ def simulate(
             external=validating,
         )
         consortium.require_playable()
+        _require_daily_limits(consortium, deployed=deployed)
         if personalize:
             consortium.require_test_records()
         relaxed = consortium.list_relaxed_rules()
@@ -278,6 +281,32 @@ def _add_external(
         own = merged.setdefault(name, {})
         own |= {f"{site}-{_EXTERNAL}" if site in own else site: path for site, path in hospitals.items()}
     return merged, [path for each in written.values() for path in each.values()]
+
+
+def _require_daily_limits(consortium: Consortium, *, deployed: bool) -> None:
+    """Raise `InvalidInputError` unless every hospital's policy permits all of its work within one day."""
+    spec, terms, networks = consortium.task.spec, consortium.task.terms, consortium.training_folders
+    # Nobody can foresee a chain's draws, which may choose a network every time.
+    draws = [
+        (list(networks), list(networks)) if deployed else draw_networks(spec, terms, number, networks)
+        for number in range(1, terms.rounds + 1)
+    ]
+    for network, folders in networks.items():
+        policies = consortium.read_policies(network)
+        for site, folder in folders.items():
+            if daily := find_exceeded_daily_limit(
+                policies[site],
+                spec,
+                trainings=sum(network in proposers for proposers, _ in draws),
+                votes=sum(network in voters for _, voters in draws),
+                proposers=min(terms.proposers, len(networks)),
+                records=count_lines(folder / TRAINING_FILE),
+            ):
+                raise InvalidInputError(
+                    f"{daily.setting} is {daily.limit:,} at {network}/{site}, but {terms.rounds} round(s) "
+                    f"may take {daily.needed:,} there, so a real consortium would need up to {daily.days} "
+                    "days. Simulate fewer rounds, or raise the limit with --policy (in Python, policy)"
+                )
 
 
 @contextmanager

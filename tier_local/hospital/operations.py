@@ -435,7 +435,7 @@ class Hospital:
             message = f"The network announces {offer.rounds} rounds. To take part, approve that many."
             warnings.append(Risk("more_rounds", message))
         if grant:
-            description += describe_grant(spec, grant)
+            description += describe_grant(spec, grant, policy)
             if grant.outside_weights:
                 accepted = " and ".join(each.replace("-", " ") for each in grant.outside_weights)
                 message = (

@@ -8,7 +8,7 @@ const SECTIONS = {
   "What it reads": /^(Reads|Learns|Column \d+|Subgroups|Positive label|Prompt|System text|Records|Trainer reads|Plugin)$/,
   "What leaves the hospital, and who receives it": /^(Sends|Statistics|Validation|Recipients|Masking|Privacy)$/,
 };
-const TERMS = /^(Data set|Uses|Rounds|Expires)$/;
+const TERMS = /^(Data set|Uses|Rounds|Days needed|Expires)$/;
 const USES = [
   ["train", "Training", "Sends model updates."],
   ["evaluate", "Voting", "Sends the losses of proposed models."],

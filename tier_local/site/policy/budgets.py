@@ -3,10 +3,12 @@
 A day is a sliding window of 24 hours, so a budget cannot be spent twice around midnight.
 """
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from contracts.job import JobKind
+from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.protocol.settlement import ABORTS_UNTIL_PAUSE
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
@@ -18,8 +20,10 @@ from tier_local.site.policy.schema import Policy
 DAY_S = 86_400
 MAX_FREE_RETRIES = 3
 """Retries that a charge of steps or of privacy covers. Each takes time, which the server can measure."""
-_VOTES_PER_ATTEMPT = 5
-"""Up to four jobs for all probes of 16 proposals, and the attestation of their aggregate."""
+_MIN_PROPOSALS_PER_JOB = 4
+"""An evaluation job has 16 candidates, and a voter may probe a proposal with four."""
+_REPLIES_OUTSIDE_ROUNDS = 7
+"""A task's dry run and its statistics take two each, and its validation takes three."""
 _RESULT_USES: dict[str, JobKind] = {
     "adapter": "train",
     "gradient": "train",
@@ -60,9 +64,72 @@ def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, 
         )
 
 
+@dataclass(frozen=True)
+class DailyLimit:
+    """A daily limit of a policy, and the most that a task takes of it.
+
+    Attributes:
+        setting: The limit's name in the policy.
+        limit: Its value.
+        needed: The replies or steps of the whole task, if no job is repeated.
+    """
+
+    setting: str
+    limit: int
+    needed: int
+
+    @property
+    def days(self) -> int:
+        """The number of days over which the task must be spread."""
+        return math.ceil(self.needed / self.limit)
+
+
+def find_exceeded_daily_limit(
+    policy: Policy,
+    spec: TaskSpec,
+    *,
+    trainings: int,
+    votes: int,
+    proposers: int = MAX_PROPOSERS,
+    records: int | None = None,
+) -> DailyLimit | None:
+    """Return the daily limit that slows a task the most, or None if all of the task fits into one day.
+
+    Args:
+        policy: A hospital's policy.
+        spec: The task.
+        trainings: The number of rounds in which the hospital trains.
+        votes: The number of rounds in which it votes.
+        proposers: The number of proposals in a round.
+        records: The number of its training records. Default: enough for all of the task's `steps`.
+    """
+    training = spec.training
+    # Every job starts with a precheck. A private result under secure aggregation follows its masking key.
+    per_result = 2 if training.secure_aggregation and spec.privacy is not None else 1
+    replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (1 + training.max_inner_rounds * per_result)
+    replies += votes * _count_vote_jobs(proposers) * (1 + per_result)
+    steps = training.steps
+    if records is not None:
+        steps = training.select_steps(round_down_count(records, policy.min_group_records), 1).total
+    exceeded = (
+        DailyLimit(setting, limit, needed)
+        for setting, limit, needed in (
+            ("max_replies_per_day", policy.max_replies_per_day, replies),
+            ("work.max_steps_per_day", policy.work.max_steps_per_day, trainings * steps),
+        )
+        if limit is not None and needed > limit
+    )
+    return max(exceeded, key=lambda each: each.needed / each.limit, default=None)
+
+
+def _count_vote_jobs(proposers: int) -> int:
+    """Return the most jobs that a voter needs to probe a round's proposals and to attest their aggregate."""
+    return math.ceil(proposers / _MIN_PROPOSALS_PER_JOB) + 1
+
+
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
     """Return how many updates, votes, statistics or validations a grant of this many rounds permits."""
-    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTES_PER_ATTEMPT}
+    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _count_vote_jobs(MAX_PROPOSERS)}
     # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
     repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
     return (rounds + repeats) * per_attempt.get(use, 1)

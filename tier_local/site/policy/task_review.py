@@ -19,7 +19,7 @@ from contracts.task.data import (
 )
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.site.policy.budgets import count_granted_results
+from tier_local.site.policy.budgets import count_granted_results, find_exceeded_daily_limit
 from tier_local.site.policy.schema import Grant, Policy, find_masking_refusals
 
 MIN_STEPS = 10
@@ -139,8 +139,8 @@ def describe_parties(spec: TaskSpec, network: str) -> list[str]:
     return [f"{label + ':':<13}{text}" for label, text in (("Asked by", asker), ("Recipients", recipients))]
 
 
-def describe_grant(spec: TaskSpec, grant: Grant) -> list[str]:
-    """Return lines that say what a grant permits a task."""
+def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> list[str]:
+    """Return lines that say what a grant permits a task, and how many days the policy needs for that."""
     results = {
         "train": "updates",
         "evaluate": "votes",
@@ -151,10 +151,18 @@ def describe_grant(spec: TaskSpec, grant: Grant) -> list[str]:
     )
     if spec.privacy is not None:
         limits += ", or fewer once ε is spent"
+    trainings, votes = (grant.rounds if use in grant.uses else 0 for use in ("train", "evaluate"))
+    days = "1; all rounds fit into your daily limits"
+    if daily := find_exceeded_daily_limit(policy, spec, trainings=trainings, votes=votes):
+        days = (
+            f"up to {daily.days}, because {daily.setting} is {daily.limit:,} and the task may take "
+            f"{daily.needed:,}. If its rounds come faster, your site refuses some of them"
+        )
     rows = [
         ("Data set", grant.dataset),
         ("Uses", ", ".join(grant.uses)),
         ("Rounds", f"{grant.rounds}; with repeated ones, your site sends at most {limits}"),
+        ("Days needed", days),
         ("Expires", format_unix_time(grant.expires_unix_s)),
     ]
     return [f"{label + ':':<13}{text}" for label, text in rows]

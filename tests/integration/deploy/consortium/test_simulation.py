@@ -17,10 +17,12 @@ from contracts.digests import file_digest
 from deploy.consortium.cli import app
 from deploy.consortium.in_process import InProcessConsortium
 from tests.support.kind_data import make_table
+from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld, draft, make_world, write_records
 from tier_local.errors import JobFailedError
-from tier_local.site.policy.egress import read_rows
-from tier_local.site.policy.schema import KILL_SWITCH_FILE
+from tier_local.site.policy.budgets import find_exceeded_daily_limit
+from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
+from tier_local.site.policy.schema import KILL_SWITCH_FILE, read_policy
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -132,6 +134,49 @@ def test_a_policy_that_would_stop_a_deployment_stops_a_simulation(task: collegiu
     run = collegium.simulate(task, ROWS[::10], policy={"min_group_records": 1})
     assert "min_group_records = 1" in str(run)
     assert "min_group_records = 1" in str(collegium.Run.load(run.folder).evaluate(ROWS[1::10]))
+
+
+@pytest.mark.parametrize(
+    ("policy", "setting"),
+    [
+        ({"max_replies_per_day": 20}, "max_replies_per_day"),
+        ({"work": policy_fields()["work"] | {"max_steps_per_day": 39}}, "work.max_steps_per_day"),
+    ],
+)
+def test_a_run_that_a_daily_limit_would_stop_is_refused_before_it_trains(
+    task: collegium.Task, policy: dict[str, Any], setting: str
+) -> None:
+    with pytest.raises(collegium.InvalidInputError, match=f"{setting} .* network-2/"):
+        collegium.simulate(task, ROWS, rounds=4, hospital_policies={"network-2/hospital-1": policy})
+    assert not Path("run").exists()
+
+
+def test_only_the_rounds_for_which_a_network_is_drawn_count_against_its_daily_limits(
+    task: collegium.Task, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stop(*_: object) -> None:
+        raise InterruptedError
+
+    monkeypatch.setattr(InProcessConsortium, "play", stop)
+    rows, as_in_flowertune = make_table(2000), {"proposers": 2, "voters": 3}
+    with pytest.raises(InterruptedError):
+        collegium.simulate(task, rows, networks=20, rounds=200, terms=as_in_flowertune)
+    with pytest.raises(collegium.InvalidInputError, match="max_replies_per_day"):
+        collegium.simulate(task, rows, networks=20, rounds=200)
+
+
+@pytest.mark.parametrize(
+    "training", [{"steps": 20, "inner_rounds": 2}, {"gradient_averaging": True, "inner_rounds": 1}]
+)
+def test_the_estimate_of_replies_covers_a_run(task: collegium.Task, training: dict[str, Any]) -> None:
+    run = collegium.simulate(task.update(training=training), ROWS, malicious=["network-3"])
+    hospital = run.folder / "networks/network-1/hospital-1"
+    sent = sum(each.depends_on_records for each in select_events(read_rows(hospital / "state"), EgressEvent))
+    policy = read_policy(hospital / "policy/policy.json").model_copy(update={"max_replies_per_day": 1})
+    estimate = find_exceeded_daily_limit(policy, run.spec, trainings=1, votes=1, proposers=3)
+    assert estimate is not None
+    # In process, there is no dry run, and nobody asks for statistics.
+    assert estimate.needed - 4 == sent
 
 
 def test_a_malicious_network_is_refused(task: collegium.Task) -> None:

@@ -1,5 +1,6 @@
 """Every inner round's update counts against a hospital's budgets."""
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,10 @@ from tests.support.local_policies import (
 )
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
+from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.egress import TrainingEvent, read_rows
 from tier_local.site.policy.schema import read_policy
-from tier_local.site.policy.task_review import find_risks
+from tier_local.site.policy.task_review import describe_grant, find_risks
 from tier_local.site.results import Acceptance, Update
 
 AVERAGE_DIGEST = "0x" + "33" * 32
@@ -87,6 +89,22 @@ def test_review_judges_the_shortest_possible_update(
 ) -> None:
     risks = find_risks(make_spec(steps=100, **settings), read_policy(hospital.permit().policy_file))
     assert ("few_steps" in {risk.code for risk in risks}) == is_risky
+
+
+@pytest.mark.parametrize(
+    ("limits", "days"),
+    [
+        ({}, "1"),
+        ({"max_replies_per_day": 500}, "7"),
+        ({"max_replies_per_day": 500, "work": NO_WORK_LIMITS | {"max_steps_per_day": 10_000}}, "20"),
+    ],
+)
+def test_review_shows_the_days_that_the_strictest_daily_limit_needs(
+    hospital: Hospital, limits: dict[str, Any], days: str
+) -> None:
+    policy = read_policy(hospital.permit(**limits).policy_file)
+    lines = describe_grant(hospital.spec, build_grant("stays", rounds=200), policy)
+    assert next(re.findall(r"\d+", each)[0] for each in lines if each.startswith("Days")) == days
 
 
 def test_review_warns_about_gradient_averaging(hospital: Hospital) -> None:
