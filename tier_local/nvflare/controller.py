@@ -53,7 +53,7 @@ _RESOURCE_RULES = (Rule.MEMORY, Rule.GPU, Rule.DEVICE)
 """Rules whose refusals can depend on the state of a site's process."""
 _MAX_CONCURRENT_FETCHES = 4
 _POLL_SECONDS = 0.1
-_CHUNK_TIMEOUT_SECONDS = 5.0
+_CHUNK_TIMEOUT_SECONDS = 15.0
 """Timeout for fetching one chunk of a site's adapter."""
 
 T = TypeVar("T")
@@ -128,7 +128,9 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     ) -> dict[str, T | Failure]:
         """Return the replies, by site, that were fully fetched in time."""
         stop = Signal(parent=self.abort_signal)
-        transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, delivery.meter)
+        transport = CellTransport(
+            self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, delivery.meter, peers=len(delivery.sites)
+        )
         fetches: dict[str, Future[T | Failure]] = {}
         share_deadline_unix_s = _share_deadline(roster, delivery)
 

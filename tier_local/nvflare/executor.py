@@ -19,7 +19,7 @@ from tier_local.site.failures import strip_error_details
 from tier_local.site.permit import Released, reject
 from tier_local.site.settings import load_site_file
 
-_CHUNK_TIMEOUT_SECONDS = 30.0
+_CHUNK_TIMEOUT_SECONDS = 60.0
 """Timeout for fetching one chunk of an adapter. Generous, because the server serves all sites."""
 
 

@@ -1,19 +1,23 @@
 """File transport built on NVFlare's internal download service.
 
-Extends: `Downloadable` and `Consumer` of `nvflare.fuel.f3.streaming.download_service`. Nothing is replaced.
+Extends: `Downloadable` of `nvflare.fuel.f3.streaming.download_service`. Nothing is replaced.
 
 Why: NVFlare's public API sends model weights inside messages, which the server holds in memory. This
-transport copies files from disk to disk, and holds only a few chunks per download.
+transport copies files from disk to disk, and holds only a few chunks per download. It requests them itself,
+because NVFlare's `download_object` waits a round trip for each.
 
 Tests: `tests/integration/tier_local/nvflare/test_file_transfer.py`.
 """
 
 import os
+from collections import deque
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, BinaryIO
 
 from nvflare.apis.signal import Signal
 from nvflare.fuel.f3.cellnet.cell import Cell
-from nvflare.fuel.f3.streaming.download_service import Consumer, Downloadable, ProduceRC, download_object
+from nvflare.fuel.f3.cellnet.defs import MessageHeaderKey, ReturnCode
+from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC, request_download_chunk
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from contracts.traffic import Traffic, TrafficMeter
@@ -21,10 +25,16 @@ from tier_local.errors import JobFailedError
 from tier_local.messages import FileReference
 from tier_local.transfers import CHUNK_BYTES
 
+MAX_WINDOW = 4
+"""Chunks in flight per download: 335 Mbit/s at a round trip of 50 ms."""
+MAX_CHUNKS_IN_FLIGHT = 16
+"""The peers of a process share these, so that its memory does not grow with the window."""
+_ATTEMPTS = 2
+"""Per chunk. All attempts of a window must fit `inbound_limiter.MAX_PENDING_REQUESTS`."""
 _IDLE_SECONDS = 7 * 24 * 3600.0
 """NVFlare requires an idle timeout. In practice a file stays published until `close`."""
 
-_START = "start"
+_START, _SIZE = "start", "size"
 
 
 class CellTransport:
@@ -33,15 +43,22 @@ class CellTransport:
     Args:
         cell: This process's NVFlare cell.
         stop: Cancels downloads when triggered.
-        chunk_timeout_seconds: Timeout of one chunk request. NVFlare makes four attempts.
-        meter: Counts every chunk that is served or downloaded, including repeated ones.
+        chunk_timeout_seconds: Timeout of one request, whose chunk may queue behind the rest of its window.
+        meter: Counts every chunk that is served or downloaded.
+        peers: The number of processes with which this one exchanges files at the same time.
     """
 
     def __init__(
-        self, cell: Cell, stop: Signal, chunk_timeout_seconds: float, meter: TrafficMeter | None = None
+        self,
+        cell: Cell,
+        stop: Signal,
+        chunk_timeout_seconds: float,
+        meter: TrafficMeter | None = None,
+        peers: int = 1,
     ) -> None:
         self._meter = meter or TrafficMeter()
         self._cell, self._stop, self._chunk_timeout_seconds = cell, stop, chunk_timeout_seconds
+        self._window = min(max(MAX_CHUNKS_IN_FLIGHT // max(peers, 1), 1), MAX_WINDOW)
         self._published: list[tuple[ObjectDownloader, BinaryIO]] = []
 
     def publish(self, file: BinaryIO) -> FileReference:
@@ -55,10 +72,11 @@ class CellTransport:
         return FileReference(
             owner_cell=self._cell.get_fqcn(),
             reference=downloads.add_object(_ChunkProducer(file, self._meter)),
+            window=self._window,
         )
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
-        """Download, in chunks, a file that another process has published, and write it to `into`.
+        """Download, several chunks at a time, a file that another process has published.
 
         Args:
             reference: The address that `publish` returned in that process.
@@ -68,24 +86,18 @@ class CellTransport:
         Raises:
             JobFailedError: The size differs, a chunk is malformed, or the download fails or is cancelled.
         """
-        consumer = _ChunkConsumer(into, size_bytes)
-        try:
-            download_object(
-                from_fqcn=reference.owner_cell,
-                ref_id=reference.reference,
-                per_request_timeout=self._chunk_timeout_seconds,
-                cell=self._cell,
-                consumer=consumer,
-                abort_signal=self._stop,
-            )
-        except (TypeError, ValueError, AssertionError) as error:
-            raise JobFailedError("file download failed: the sender's reply is malformed") from error
-        finally:
-            self._meter.add(Traffic(received_bytes=size_bytes - consumer.remaining_bytes))
-        if consumer.error is None and consumer.remaining_bytes:
-            consumer.error = f"{consumer.remaining_bytes} bytes are missing"
-        if consumer.error is not None:
-            raise JobFailedError(f"file download failed: {consumer.error}")
+        window, stop = min(reference.window, self._window), Signal(parent=self._stop)
+        in_flight: deque[Future[bytes]] = deque()
+        with ThreadPoolExecutor(window) as pool:
+            try:
+                # Even an empty file takes a request, which confirms its size.
+                for start in range(0, size_bytes or 1, CHUNK_BYTES):
+                    if len(in_flight) == window:
+                        into.write(in_flight.popleft().result())
+                    in_flight.append(pool.submit(self._fetch_chunk, reference, start, size_bytes, stop))
+                into.writelines(chunk.result() for chunk in in_flight)
+            finally:
+                stop.trigger(True)
         into.flush()
 
     def close(self) -> None:
@@ -95,6 +107,37 @@ class CellTransport:
             file.close()
         self._published.clear()
 
+    def _fetch_chunk(self, reference: FileReference, start: int, size_bytes: int, stop: Signal) -> bytes:
+        try:
+            reply = self._request_chunk(reference, start, stop)
+            is_expected = (reply["status"], reply["state"]) == (ProduceRC.OK, {_SIZE: size_bytes})
+            chunk = reply["data"]
+        except (LookupError, TypeError, ValueError, AssertionError) as error:
+            raise JobFailedError("file download failed: the sender's reply is malformed") from error
+        if not (is_expected and type(chunk) is bytes and len(chunk) == min(CHUNK_BYTES, size_bytes - start)):
+            raise JobFailedError(f"file download failed: the chunk is not from a file of {size_bytes} bytes")
+        self._meter.add(Traffic(received_bytes=len(chunk)))
+        return chunk
+
+    def _request_chunk(self, reference: FileReference, start: int, stop: Signal) -> Any:
+        """Return the payload of the owner's reply, unvalidated."""
+        for _ in range(_ATTEMPTS):
+            reply = request_download_chunk(
+                from_fqcn=reference.owner_cell,
+                ref_id=reference.reference,
+                state={_START: start},
+                per_request_timeout=self._chunk_timeout_seconds,
+                cell=self._cell,
+                abort_signal=stop,
+            )
+            if stop.triggered:
+                raise JobFailedError("file download failed: it was cancelled")
+            if (code := reply.get_header(MessageHeaderKey.RETURN_CODE)) == ReturnCode.OK:
+                return reply.payload
+            if code != ReturnCode.TIMEOUT:
+                break
+        raise JobFailedError(f"file download failed: the request to {reference.owner_cell} ended with {code}")
+
 
 class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     """Serves a file in chunks to any number of concurrent downloaders."""
@@ -102,42 +145,13 @@ class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no typ
     def __init__(self, file: BinaryIO, meter: TrafficMeter) -> None:
         super().__init__(file)
         self._file, self._meter = file, meter
+        self._size_bytes = os.fstat(file.fileno()).st_size
 
     def produce(self, state: dict[str, Any], requester: str) -> tuple[str, bytes | None, dict[str, int]]:
-        """Return the chunk at the offset in `state`, and the state for the next request."""
-        start = state.get(_START, 0) if state else 0
-        if type(start) is not int or start < 0:
+        """Return the chunk at the offset in `state`, and the file's size."""
+        start = state.get(_START) if state else None
+        if type(start) is not int or not 0 <= start <= self._size_bytes:
             return ProduceRC.ERROR, None, {}
         chunk = os.pread(self._file.fileno(), CHUNK_BYTES, start)
-        if not chunk:
-            return ProduceRC.EOF, None, {}
         self._meter.add(Traffic(sent_bytes=len(chunk)))
-        return ProduceRC.OK, chunk, {_START: start + len(chunk)}
-
-
-class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
-    """Writes downloaded chunks to a file, enforcing the expected size."""
-
-    # The next request does not depend on this chunk, so it can be sent while this one is written.
-    supports_pipelining = True
-
-    def __init__(self, into: BinaryIO, size_bytes: int) -> None:
-        super().__init__()
-        self._into, self.remaining_bytes = into, size_bytes
-        self.error: str | None = None
-
-    def consume(self, ref_id: str, state: dict[str, Any], data: Any) -> dict[str, Any]:
-        """Write one chunk; raise `ValueError` unless it is a full chunk or exactly the file's remainder."""
-        # Require full chunks except for the last, or a sender could trickle data forever.
-        if not isinstance(data, bytes) or not data or len(data) != min(CHUNK_BYTES, self.remaining_bytes):
-            raise ValueError("the chunk has an unexpected type or size")
-        self._into.write(data)
-        self.remaining_bytes -= len(data)
-        return state
-
-    def download_completed(self, ref_id: str) -> None:
-        """Do nothing; `CellTransport.fetch` checks the size."""
-
-    def download_failed(self, ref_id: str, reason: str) -> None:
-        """Store the reason for the failure."""
-        self.error = reason
+        return ProduceRC.OK, chunk, {_SIZE: self._size_bytes}

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from io import BytesIO
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -24,11 +25,18 @@ from deploy.consortium.deployed.ports import reserve_port
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
 from tier_local.messages import FileReference
-from tier_local.nvflare.file_transfer import CHUNK_BYTES, CellTransport, _ChunkProducer
+from tier_local.nvflare.file_transfer import (
+    CHUNK_BYTES,
+    MAX_CHUNKS_IN_FLIGHT,
+    MAX_WINDOW,
+    CellTransport,
+    _ChunkProducer,
+)
 from tier_local.nvflare.patches.payload_checks import disable_array_downloads
 from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
 
-REQUEST_SECONDS = 1.0
+REQUEST_SECONDS = 2.0
+THREE_CHUNKS = {"size": 3 * CHUNK_BYTES}
 
 
 @dataclass(frozen=True)
@@ -105,6 +113,55 @@ def test_a_file_of_another_size_is_refused(endpoints: Endpoints, size_bytes: int
         endpoints.other.fetch(offered, BytesIO(), size_bytes)
 
 
+@pytest.mark.parametrize(
+    ("holder_peers", "other_peers", "window"),
+    [(1, 1, MAX_WINDOW), (MAX_CHUNKS_IN_FLIGHT // 2, 1, 2), (1, 100, 1)],
+)
+def test_download_keeps_as_many_chunks_in_flight_as_both_ends_allow(
+    cells: Cells,
+    holder_peers: int,
+    other_peers: int,
+    window: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The holder replies only to a whole window at once, as if each took one round trip."""
+    data, into = np.random.default_rng(0).bytes(2 * MAX_WINDOW * CHUNK_BYTES), BytesIO()
+    round_trip, produce, ahead = threading.Barrier(window, timeout=20.0), _ChunkProducer.produce, []
+
+    def produce_together(producer: _ChunkProducer, state: Any, requester: str) -> object:
+        ahead.append((state["start"] - into.tell()) // CHUNK_BYTES + 1)
+        round_trip.wait()
+        return produce(producer, state, requester)
+
+    monkeypatch.setattr(_ChunkProducer, "produce", produce_together)
+    holder = CellTransport(cells.holder, Signal(), 30.0, peers=holder_peers)
+    other = CellTransport(cells.other, Signal(), 30.0, peers=other_peers)
+    other.fetch(publish(holder, data, tmp_path), into, len(data))
+    holder.close()
+    assert into.getvalue() == data
+    assert max(ahead) == window
+
+
+def test_chunk_whose_reply_is_late_is_requested_again(
+    cells: Cells, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requests, is_fetched, produce = count(), threading.Event(), _ChunkProducer.produce
+
+    def delay_first(producer: _ChunkProducer, state: Any, requester: str) -> object:
+        reply = produce(producer, state, requester)
+        if next(requests) == 0:
+            is_fetched.wait(30.0)
+        return reply
+
+    monkeypatch.setattr(_ChunkProducer, "produce", delay_first)
+    holder, other = (CellTransport(cell, Signal(), REQUEST_SECONDS) for cell in (cells.holder, cells.other))
+    other.fetch(publish(holder, b"late", tmp_path), into := BytesIO(), 4)
+    is_fetched.set()
+    holder.close()
+    assert (into.getvalue(), next(requests)) == (b"late", 2)
+
+
 class HostileProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     """Gives the same reply to every request."""
 
@@ -119,14 +176,14 @@ class HostileProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no ty
 @pytest.mark.parametrize(
     "reply",
     [
-        (ProduceRC.OK, b"", {"start": 0}),
-        (ProduceRC.OK, b"x", {"start": 1}),
-        (ProduceRC.OK, b"x" * (CHUNK_BYTES + 1), {"start": 1}),
-        (ProduceRC.OK, ["x"], {"start": 1}),
-        (ProduceRC.OK, None, {"start": 1}),
+        (ProduceRC.OK, b"", THREE_CHUNKS),
+        (ProduceRC.OK, b"x", THREE_CHUNKS),
+        (ProduceRC.OK, b"x" * (CHUNK_BYTES + 1), THREE_CHUNKS),
+        (ProduceRC.OK, ["x"], THREE_CHUNKS),
+        (ProduceRC.OK, None, THREE_CHUNKS),
         (ProduceRC.OK, b"x" * CHUNK_BYTES, None),
         (ProduceRC.OK, b"x" * CHUNK_BYTES, [1]),
-        ("odd", b"x" * CHUNK_BYTES, {"start": 1}),
+        ("odd", b"x" * CHUNK_BYTES, THREE_CHUNKS),
         (ProduceRC.ERROR, None, {}),
         (ProduceRC.EOF, None, {}),
     ],
@@ -154,7 +211,7 @@ def test_server_does_not_download_arrays_in_a_sites_reply(
     monkeypatch.setattr(Cell, "decode_pass_through_channels", None, raising=False)
     disable_array_downloads()
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
-    reply = (ProduceRC.OK, [np.zeros(CHUNK_BYTES)], {"start": 1})
+    reply = (ProduceRC.OK, [np.zeros(CHUNK_BYTES)], THREE_CHUNKS)
     offered = FileReference(
         owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(HostileProducer(reply))
     )
@@ -177,7 +234,7 @@ def test_file_that_was_never_published_cannot_be_fetched(endpoints: Endpoints) -
 
 
 def test_cancelled_fetch_stops(cells: Cells) -> None:
-    """No peer has this name, so the fetch would otherwise retry with backoff for seconds."""
+    """No peer has this name, so the fetch could otherwise wait for its timeout."""
     stop = Signal()
     stop.trigger(True)
     with pytest.raises(JobFailedError, match="download failed"):
@@ -186,14 +243,16 @@ def test_cancelled_fetch_stops(cells: Cells) -> None:
         )
 
 
-@pytest.mark.parametrize("wrong", [{"start": -1}, {"start": "0"}, {"start": True}, {"start": 1.0}])
+@pytest.mark.parametrize(
+    "wrong", [{}, {"start": -1}, {"start": 2}, {"start": "0"}, {"start": True}, {"start": 1.0}]
+)
 def test_malformed_request_gets_an_error(wrong: dict[str, object], tmp_path: Path) -> None:
     with tempfile.TemporaryFile(dir=tmp_path) as file:
         file.write(b"x")
         file.flush()
         produce: Callable[..., Any] = _ChunkProducer(file, TrafficMeter()).produce
         assert produce(wrong, "site-1")[0] == ProduceRC.ERROR
-        assert produce({"start": 1}, "site-1")[0] == ProduceRC.EOF
+        assert produce({"start": 0}, "site-1")[:2] == (ProduceRC.OK, b"x")
 
 
 def test_download_leaves_no_timer_threads_and_its_streams_expire(cells: Cells, tmp_path: Path) -> None:
