@@ -2,8 +2,6 @@
 
 SHELL := /bin/bash
 PYTHON ?= $(firstword $(foreach name,python3.11 python3.12 python3.13,$(if $(shell $(name) -c 'print(1)' 2> /dev/null),$(name))) python3)
-# pip installs torch from its configured index. TORCH_INDEX adds another, such as PyTorch's CPU-only index.
-TORCH_INDEX ?=
 VENV := .venv
 BIN := $(VENV)/bin
 EVM := contracts/evm
@@ -37,6 +35,9 @@ IMAGES ?= hub node hospital
 # A run starts hundreds of Python processes. Keep the bytecode cache, so that they do not all recompile.
 unexport PYTHONDONTWRITEBYTECODE
 
+# Some packages contain templates that are not valid Python.
+COMPILE := $(BIN)/python -W ignore -m compileall -qq -j 0 -x /tests/ $(VENV)/lib || true
+
 comma := ,
 
 .DEFAULT_GOAL := help
@@ -45,7 +46,8 @@ comma := ,
 help: ## show this list
 	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
 
-# The extra `dev` includes `demo`.
+# The extra `dev` includes `demo`. uv compiles no bytecode, and a sandboxed process cannot save any. The demo
+# imports its modules outside the sandboxes first, but tests need not, so `dev` is compiled here.
 $(VENV)/.demo: EXTRA := demo
 $(VENV)/.ready: EXTRA := dev
 $(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
@@ -53,8 +55,8 @@ $(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
 	  echo "error: Collegium needs Python 3.11, 3.12 or 3.13, but $(PYTHON) is another version; set PYTHON=/path/to/python" >&2; \
 	  exit 1; }
 	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	$(BIN)/pip install --quiet --upgrade 'pip>=25'
-	$(BIN)/pip install --quiet $(if $(TORCH_INDEX),--extra-index-url $(TORCH_INDEX)) -c constraints.txt -e '.[$(EXTRA)]'
+	$(BIN)/python -I deploy/install_packages.py --torch -e '.[$(EXTRA)]'
+	$(if $(filter dev,$(EXTRA)),$(COMPILE))
 	touch $(VENV)/.demo $@
 
 %/node_modules/.ready: %/package.json %/package-lock.json
@@ -151,8 +153,7 @@ wheel: $(DASHBOARD)/node_modules/.ready ## build the wheel into dist/, with the 
 
 .PHONY: bundle
 bundle: wheel ## build a folder in dist/ for installing without internet access; ROLE=hospital, MODEL=hub:NAME
-	PYTHON=$(PYTHON) $(if $(TORCH_INDEX),PIP_EXTRA_INDEX_URL=$(TORCH_INDEX)) \
-	  deploy/bundle.sh $(WHEEL) '$(ROLE)' 'dist/collegium-$(ROLE)' '$(MODEL)'
+	PYTHON=$(PYTHON) deploy/bundle.sh $(WHEEL) '$(ROLE)' 'dist/collegium-$(ROLE)' '$(MODEL)'
 
 .PHONY: release
 release: $(addprefix sbom-,hub node hospital verify) ## build the wheel and a CycloneDX SBOM for each role into dist/
@@ -160,8 +161,7 @@ release: $(addprefix sbom-,hub node hospital verify) ## build the wheel and a Cy
 # The SBOM lists what is actually installed: the wheel with one extra, in an empty environment.
 sbom-%: wheel $(TOOLS)/.ready
 	$(PYTHON) -m venv --clear --without-pip var/release/$*
-	$(TOOLS)/bin/pip --python var/release/$* install --quiet --no-compile \
-	  $(if $(TORCH_INDEX),--extra-index-url $(TORCH_INDEX)) -c constraints.txt '$(WHEEL)[$*]'
+	$(TOOLS)/bin/pip --python var/release/$* install --quiet --no-compile -c constraints.txt '$(WHEEL)[$*]'
 	$(TOOLS)/bin/cyclonedx-py environment var/release/$* --pyproject pyproject.toml --output-reproducible \
 	  --output-file dist/collegium-$(VERSION)-$*.cdx.json
 

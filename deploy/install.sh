@@ -35,7 +35,12 @@ install_from_source() {
   [[ -x $prefix/bin/pip ]] || "$python" -I -m venv "$prefix"
   # Setuptools would pack the stale files of an earlier build.
   rm -rf build
-  "$prefix/bin/pip" install -c constraints.txt ".[${role/hospital/hospital,nf4}]"
+  local packages=(".[$role]")
+  [[ $role != hospital ]] || packages=(--torch ".[hospital,nf4]")
+  # The services cannot save bytecode. Links into uv's cache could have modes that keep them from reading.
+  UV_COMPILE_BYTECODE=1 UV_NO_CACHE=1 "$prefix/bin/python" -I deploy/install_packages.py "${packages[@]}"
+  # uv leaves this file writable by every user.
+  rm -f "$prefix/.lock"
 }
 
 install_from_bundle() {

@@ -136,8 +136,8 @@ def _install() -> None:
     torch = Path(PathFinder.find_spec("torch").origin).parent
     if (torch / "lib/libtorch_cuda.so").exists():
         raise UnavailableError(
-            "a simulated GPU needs PyTorch's CPU build: delete .venv, and run `make setup` with TORCH_INDEX "
-            "set to an index that has it"
+            "a simulated GPU needs PyTorch's CPU build: delete .venv, and run `make setup` where it "
+            "can reach PyTorch's index, or with PIP_EXTRA_INDEX_URL set to another that has it"
         )
     inputs = (_SOURCES / "device.cpp", torch / "version.py")
     digest = hashlib.sha256(b"".join([bytes(torch), *(each.read_bytes() for each in inputs)])).hexdigest()
