@@ -15,8 +15,8 @@ from contracts.task.tags import Tags, get_tags
 Settings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
 
-MAX_FREE_TEXT_RATE = 2e-4
-"""The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
+MAX_FREE_TEXT_RATE = 1e-4
+"""The highest default for LoRA on free text. Twenty times this made a model repeat its records' secrets."""
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so a base model needs a higher learning rate."""
 MAX_DRAFTED_TOLERANCE_NATS = 0.4
@@ -63,9 +63,11 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
     """Return the settings that suit a draft's own choices, and hospitals with this many records."""
     is_language = _get_tags(given).generates_text
     method = "lora" if is_language else "full"
+    # A language model is still undertrained after a few rounds, so it needs the whole learning rate.
+    shape = "warmup_stable_decay" if is_language and not given.get("privacy") else "cosine"
     settings: dict[str, Any] = {
         "adapter": {"method": method},
-        "training": {"seed": 1, "schedule": {"shape": "cosine", "restart_warmup_steps": 3}},
+        "training": {"seed": 1, "schedule": {"shape": shape, "restart_warmup_steps": 3}},
         "aggregation": {"rule": "weighted_mean"},
     }
     if get_setting(given, "adapter.method", method) in _LORA_METHODS:

@@ -23,33 +23,38 @@ PLACEHOLDERS = (
 PeerWorkflow = Literal["cyclic", "swarm"]
 """The workflows in which a hospital sees another one's update."""
 _MIN_LR_RATIO = 0.1
+_DECAY_FRACTION = 1 / 3
 
 
 class Schedule(SpecModel):
     """Learning rate schedule over the whole task: warmup from 0 over ``warmup_steps``, then ``shape``.
 
-    ``cosine`` and ``linear`` decay to 10% of the learning rate over ``rounds`` rounds and stay there.
+    Every shape but ``constant`` decays to 10% of the learning rate over ``rounds`` rounds and stays there.
+    ``warmup_stable_decay`` holds the rate, and lowers it linearly in the last third (arXiv:2405.18392).
 
     A fresh Adam optimiser moves every weight by the full learning rate, however small its gradient. The first
-    ``restart_warmup_steps`` after each reset are therefore shorter, as in ReLoRA (arXiv:2307.05695).
+    ``restart_warmup_steps`` of a fresh optimiser are therefore shorter, as in ReLoRA (arXiv:2307.05695).
     """
 
     warmup_steps: Annotated[int, Field(ge=0, le=100_000)] = 0
     # Few, so that a task cannot use them to hide a tiny learning rate from a hospital's review.
     restart_warmup_steps: Annotated[int, Field(ge=0, le=5)] = 0
-    shape: Literal["constant", "cosine", "linear"] = "constant"
+    shape: Literal["constant", "cosine", "linear", "warmup_stable_decay"] = "constant"
     rounds: Annotated[int, Field(ge=1, le=100_000)] | None = None
 
     @model_validator(mode="after")
     def _check_rounds(self) -> Self:
         if (self.rounds is None) != (self.shape == "constant"):
-            raise ValueError("set rounds for the shapes cosine and linear, and omit it for constant")
+            raise ValueError("set rounds for a shape that decays, and omit it for constant")
         return self
 
     def compute_decay(self, fraction: float) -> float:
         """Return the learning rate as a share of its peak, after this fraction of a decaying schedule."""
         fraction = min(1.0, fraction)
-        decay = (1 + math.cos(math.pi * fraction)) / 2 if self.shape == "cosine" else 1 - fraction
+        if self.shape == "cosine":
+            decay = (1 + math.cos(math.pi * fraction)) / 2
+        else:
+            decay = min(1.0, (1 - fraction) / (1 if self.shape == "linear" else _DECAY_FRACTION))
         return _MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay
 
 
@@ -66,7 +71,9 @@ class StepRange:
 
 
 class Training(SpecModel):
-    """Local training with AdamW (arXiv:1711.05101). Each inner round starts with fresh optimiser state.
+    """Local training with AdamW (arXiv:1711.05101).
+
+    A site keeps its optimiser's state for the whole task, unless the task has differential privacy.
 
     Each site divides a batch into micro-batches that fit its memory; ``micro_batch_size`` is only an upper
     limit for them. Like ``gradient_checkpointing``, they affect the result only through rounding, unless the

@@ -1,23 +1,30 @@
 """Ways to train a task in this process. Each returns its final adapter."""
 
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 from contracts.adapter.manifest import Tensors
 from deploy.consortium.baselines import Baselines
+from deploy.consortium.consortium import RoundResult
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.poison import POISONING_BACKEND, poison_adapter
 from tests.bench._tasks import Task
 from tier_local.data.records import TRAINING_FILE
 from tier_local.training.learner import batch_seed
+from tier_local.training.training_state import OptimizerState
+
+
+def play(task: Task) -> list[RoundResult]:
+    """Play Collegium's rounds: both tiers, compression and voting, as `collegium simulate` does."""
+    backends = {task.poisoner: POISONING_BACKEND} if task.poisoner else {}
+    with closing(InProcessConsortium(task.create_consortium(), backends)) as consortium:
+        return list(consortium.play())
 
 
 def train_federated(task: Task) -> Tensors:
-    """Train with Collegium: both tiers, compression and voting, as `collegium simulate` does."""
-    backends = {task.poisoner: POISONING_BACKEND} if task.poisoner else {}
-    with closing(InProcessConsortium(task.create_consortium(), backends)) as consortium:
-        *_, last = consortium.play()
-    return last.model.adapter
+    """Train with Collegium."""
+    return play(task)[-1].model.adapter
 
 
 def train_alone(task: Task, network: str) -> Tensors:
@@ -31,17 +38,21 @@ def train_central(task: Task) -> Tensors:
 
 
 def train_flat(task: Task) -> Tensors:
-    """Train with flat FedAvg: the rivals' clients and Flower's weighted mean, without either engine."""
+    """Train with flat FedAvg."""
+    *_, adapter = iter_flat_rounds(task)
+    return adapter
+
+
+def iter_flat_rounds(task: Task, *, keeps_optimizer: bool = False) -> Iterator[Tensors]:
+    """Yield flat FedAvg's model after each round: the rivals' arithmetic, without their engines."""
     from flwr.server.strategy.aggregate import aggregate
 
-    adapter = task.read_initial_adapter().adapter
+    adapter, optimizers = task.read_initial_adapter().adapter, {} if keeps_optimizer else None
     for number in range(1, task.terms.rounds + 1):
-        replies = [
-            train_client(task, client, adapter, number) for client in range(len(select_clients(task, number)))
-        ]
+        clients = range(len(select_clients(task, number)))
+        replies = [train_client(task, client, adapter, number, optimizers) for client in clients]
         mean = aggregate([([tensors[name] for name in adapter], count) for tensors, count in replies])
-        adapter = dict(zip(adapter, mean, strict=True))
-    return adapter
+        yield (adapter := dict(zip(adapter, mean, strict=True)))
 
 
 def select_clients(task: Task, round_number: int) -> list[Path]:
@@ -55,11 +66,23 @@ def select_clients(task: Task, round_number: int) -> list[Path]:
     return [folder for name in chosen for folder in networks[name].values()]
 
 
-def train_client(task: Task, client: int, parent: Tensors, round_number: int) -> tuple[Tensors, int]:
-    """Take all steps of a round at one flat FedAvg client; return its adapter and its number of examples."""
-    folder = select_clients(task, round_number)[client]
+def train_client(
+    task: Task,
+    client: int,
+    parent: Tensors,
+    round_number: int,
+    optimizers: dict[Path, OptimizerState | None] | None = None,
+) -> tuple[Tensors, int]:
+    """Take all steps of a round at one flat FedAvg client; return its adapter and its number of examples.
+
+    With `optimizers`, each hospital keeps its optimizer's state there.
+    """
+    folder, optimizers = select_clients(task, round_number)[client], {} if optimizers is None else optimizers
     examples = task.read_examples(folder / TRAINING_FILE)
     # Not the parent's digest, which depends on the order in which an engine sums the replies.
     seed = batch_seed(task.spec.training.seed, folder.name, task.spec.initial_adapter_digest, round_number)
-    trained = task.load_learner().train(parent, examples, seed, round_number, lambda *_: None).tensors
-    return poison_adapter(parent, trained) if folder.parent.name == task.poisoner else trained, len(examples)
+    trained = task.load_learner().train(
+        parent, examples, seed, round_number, lambda *_: None, optimizer=optimizers.get(folder)
+    )
+    adapter, optimizers[folder] = trained.tensors, trained.optimizer
+    return poison_adapter(parent, adapter) if folder.parent.name == task.poisoner else adapter, len(examples)

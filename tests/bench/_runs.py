@@ -14,7 +14,7 @@ from statistics import fmean
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.digests import sha256_digest
-from tests.bench._methods import train_federated
+from tests.bench._methods import play, train_federated
 from tests.bench._rows import format_relaxed_rules
 from tests.bench._size import TINY
 from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
@@ -47,22 +47,31 @@ class Result:
     test_nats: float
     test_accuracy: float | None
     relaxed_rules: Sequence[str] = ()
+    outcomes: Sequence[str] = ()
+    """Of Collegium's rounds."""
+    standings: Sequence[str] = ()
+    """Of all their proposals."""
+
+
+def validate(task: Task, adapter: Tensors) -> float:
+    """Return an adapter's mean loss on all hospitals' held-out records."""
+    return _compute_loss(task, adapter, *sorted(task.data.rglob(HELDOUT_FILE)))
 
 
 def evaluate(task: Task, adapter: Tensors) -> Result:
     """Evaluate an adapter on the validation data and on the test set."""
-    learner = task.load_learner()
-    *validation, test = (
-        learner.evaluate_per_example({"": adapter}, task.read_examples(file), lambda *_: None)[""]
-        for file in (*sorted(task.data.rglob(HELDOUT_FILE)), task.data / TEST_FILE)
-    )
-    validation_nats = fmean(loss for each in validation for loss in each)
+    test = task.data / TEST_FILE
     accuracy = (
-        compute_accuracy(learner, adapter, task.read_examples(task.data / TEST_FILE))
+        compute_accuracy(task.load_learner(), adapter, task.read_examples(test))
         if task.spec.data.labels
         else None
     )
-    return Result(validation_nats, float(test.mean()), accuracy)
+    return Result(validate(task, adapter), _compute_loss(task, adapter, test), accuracy)
+
+
+def _compute_loss(task: Task, adapter: Tensors, *files: Path) -> float:
+    examples = task.read_examples(*files)
+    return fmean(task.load_learner().evaluate_per_example({"": adapter}, examples, lambda *_: None)[""])
 
 
 def compute_accuracy(learner: Learner, adapter: Tensors, examples: Sequence[Example]) -> float:
@@ -78,9 +87,10 @@ def measure(method: Callable[..., Tensors], task: Task, *arguments: str) -> Resu
     file = _STORE / f"{sha256_digest(json.dumps(settings, sort_keys=True).encode())[2:18]}.json"
     if not file.exists():
         start_s, training = time.process_time(), task.spec.training
-        result = evaluate(task, method(task, *arguments))
         if method is train_federated:
-            result = replace(result, relaxed_rules=task.create_consortium().list_relaxed_rules())
+            result = _evaluate_federation(task)
+        else:
+            result = evaluate(task, method(task, *arguments))
         _STORE.mkdir(parents=True, exist_ok=True)
         atomic_write(file, json.dumps(settings | {"result": asdict(result)}, indent=2).encode())
         sys.stderr.write(
@@ -90,13 +100,23 @@ def measure(method: Callable[..., Tensors], task: Task, *arguments: str) -> Resu
     return Result(**json.loads(file.read_bytes())["result"])
 
 
+def _evaluate_federation(task: Task) -> Result:
+    rounds = play(task)
+    return replace(
+        evaluate(task, rounds[-1].model.adapter),
+        relaxed_rules=task.create_consortium().list_relaxed_rules(),
+        outcomes=[each.phase.name for each in rounds],
+        standings=[standing.name for each in rounds for standing in each.standings.values()],
+    )
+
+
 def tune_learning_rate(method: Callable[[Task], Tensors], task: Task) -> float:
     """Return a learning rate whose validation loss is no higher than that of half and of twice the rate."""
 
-    def validate(rate: float) -> float:
+    def try_rate(rate: float) -> float:
         return measure(method, task.with_training(learning_rate=rate)).validation_nats
 
-    return search_learning_rate(validate, task.spec.training.learning_rate)
+    return search_learning_rate(try_rate, task.spec.training.learning_rate)
 
 
 def mean_loss(results: Sequence[Result]) -> float:

@@ -9,7 +9,6 @@ from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any, Self
 
-import numpy as np
 import torch
 
 import collegium
@@ -23,11 +22,9 @@ from deploy.consortium.consortium import Consortium
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders, find_hospitals
 from deploy.demo import icd10, profile, random_llama, toy_data
-from deploy.demo.custom_data import SampledRows
 from tests.bench._size import TINY
 from tests.support.task_specs import changed
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
-from tier_local.data.split import split_records
+from tier_local.data.records import TRAINING_FILE, count_lines, read_records
 from tier_local.kinds.language.activation_cache import ActivationCache
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.kind import CausalLm
@@ -36,15 +33,12 @@ from tier_local.models import model_cache
 from tier_local.models.model_size import recommend_learning_rate
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.report import ADAPTER_FILE
-from tier_local.tasks.check import check_data, record_text
 from tier_local.training.learner import Learner
 
 PROFILE = profile.TINY if TINY else profile.DEMO
 TEST_FILE = "test.jsonl"
 _CACHE_BYTES = 2 << 30
 """Holds the activations of all hospitals' data for three seeds."""
-_MEDQUAD_SAMPLE, _MEDQUAD_TRAINING, _MEDQUAD_HELDOUT, _MEDQUAD_TEST = 400, 48, 4, 10
-"""Records per hospital."""
 
 
 @dataclass(frozen=True)
@@ -201,50 +195,6 @@ def build_default_task(seed: int) -> Task:
     # Whole batches are faster, and differ only by rounding.
     task = task.with_training(seed=seed, micro_batch_size=None)
     return replace(task, term_overrides={"rounds": PROFILE.terms["rounds"]})
-
-
-def build_medquad_task(source: Path, seed: int) -> Task:
-    """Build a question-answering task for three networks, in which each file of `source` is a hospital."""
-    files = sorted(source.glob("*.jsonl*"))
-    if len(files) != 9:
-        raise ValueError(f"{source} has {len(files)} record files, but MedQuAD has 9")
-    rounds = PROFILE.terms["rounds"]
-    draft = json.loads(PROFILE.draft.read_bytes())
-    draft["data"] = {
-        "kind": "chat",
-        "template": "plain" if TINY else "model",
-        "max_tokens": 96,
-        "too_long": "cut",
-        "min_stratum_records": 2,
-    }
-    schedule = {"warmup_steps": 2, "shape": "cosine", "rounds": rounds}
-    draft["training"] = {
-        "steps": 1 if TINY else 8,
-        "batch_size": 2,
-        "learning_rate": 1e-3,
-        "schedule": schedule,
-        "seed": seed,
-    }
-    task = initialize_task(draft, seed, {"rounds": rounds})
-    kind = CausalLm(task.spec.data, task.model)
-    test = []
-    for number, file in enumerate(files):
-        sample = SampledRows.sample(file, _MEDQUAD_SAMPLE)
-        checked = check_data(kind, [sample])
-        # Keeps near-duplicates of training records out of the test set.
-        split = split_records([record_text(line) for line in checked.lines], np.array(checked.strata))
-        training, heldout = (
-            [checked.lines[index] + b"\n" for index in np.flatnonzero(mask)]
-            for mask in (~split.is_held_out, split.is_held_out)
-        )
-        hospital = task.data / f"network-{number // 3 + 1}" / f"hospital-{number % 3 + 1}"
-        hospital.mkdir(parents=True)
-        (hospital / TRAINING_FILE).write_bytes(b"".join(training[:_MEDQUAD_TRAINING]))
-        voting = min(_MEDQUAD_HELDOUT, len(heldout) // 2)
-        (hospital / HELDOUT_FILE).write_bytes(b"".join(heldout[:voting]))
-        test += heldout[voting:][:_MEDQUAD_TEST]
-    (task.data / TEST_FILE).write_bytes(b"".join(test))
-    return replace(task, policy={"min_group_records": 1})
 
 
 def make_scratch_folder() -> Path:

@@ -1,16 +1,15 @@
-"""Compares what Collegium learns with default settings to central training and to networks on their own.
+"""Compares what Collegium learns with drafted settings to flat FedAvg, central training and single networks.
 
-`SEEDS` sets the number of seeds (default: 3), and `DATA` the folder of MedQuAD.
+`SEEDS` sets the number of seeds (default: 3), and `DATA` the folder of data sets.
 """
 
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
-from tests.bench._medquad import find_medquad
+from tests.bench import _quick
 from tests.bench._methods import train_alone, train_central, train_federated
 from tests.bench._rows import Row
 from tests.bench._runs import SEEDS, format_losses, mean_loss, measure
-from tests.bench._tasks import Task, build_default_task, build_medquad_task
+from tests.bench._tasks import build_default_task
 
 
 def run() -> Iterator[Row]:
@@ -40,24 +39,4 @@ def _alone() -> Iterator[Row]:
     )
 
 
-def _compression() -> Iterator[Row]:
-    yield _compression_row("learning.compression_loss_nats", [build_default_task(seed) for seed in SEEDS])
-
-
-def _medquad() -> Iterator[Row]:
-    name = "learning.compression_loss_nats.medquad"
-    with find_medquad() as folder:
-        if folder is None:
-            sys.stderr.write(f"{name} is left out: set DATA to the folder of MedQuAD\n")
-        else:
-            yield _compression_row(name, [build_medquad_task(folder, seed) for seed in SEEDS])
-
-
-def _compression_row(name: str, tasks: Sequence[Task]) -> Row:
-    compressed = [measure(train_federated, task) for task in tasks]
-    whole = [measure(train_federated, task.with_spec(compression={"method": "none"})) for task in tasks]
-    how = format_losses(compressed=compressed, uncompressed=whole)
-    return Row.at_most(name, mean_loss(compressed) - mean_loss(whole), "nats", 0.03, how)
-
-
-PARTS = {"central": _central, "alone": _alone, "compression": _compression, "medquad": _medquad}
+PARTS = {"quick": _quick.run, "central": _central, "alone": _alone, "compression": _quick.run_compression}

@@ -151,8 +151,9 @@ def check_resuming_and_voting(
     )
 
     def save(state: TrainingState) -> None:
-        tensors = [{name: values.copy() for name, values in each.items()} for each in state.tensors]
-        states.append(replace(state, tensors=tensors))
+        tensors = state.weights, *state.optimizer.moments
+        weights, *moments = ({name: values.copy() for name, values in each.items()} for each in tensors)
+        states.append(replace(state, weights=weights, optimizer=replace(state.optimizer, moments=moments)))
 
     monkeypatch.setattr(CheckpointTimer, "save_if_due", lambda _, save: save())
     whole = train(save=save)

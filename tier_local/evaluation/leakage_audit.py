@@ -12,7 +12,7 @@ import string
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import date
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, count
 from pathlib import Path
 
@@ -38,6 +38,7 @@ from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.training.label_offsets import draw_offsets, with_offsets
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import average_groups
+from tier_local.training.training_state import OptimizerState
 
 MIN_TARGETS, MAX_TARGETS = 40, 1000
 DEFAULT_CANARY_COPIES = (1,) * 24 + (4,) * 8
@@ -140,6 +141,7 @@ class LeakageAudit:
         self._patients = [[next(indices) for _ in unit] for unit in self._trained]
         self._examples = with_offsets(examples, draw_offsets(spec, examples, self._patients))
         self._learner = Learner(self._kind, spec, threads, device, micro_batch_tokens=micro_batch_tokens)
+        self._optimizer: OptimizerState | None = None
 
     def run(
         self, initial_file: Buffer | None, rounds: int | None, progress: Callable[[str], None]
@@ -177,11 +179,13 @@ class LeakageAudit:
     def train_round(self, adapter: Tensors, number: int) -> Tensors:
         """Train for one round, as the only hospital of a consortium would."""
         training, examples, seed = self._spec.training, self._examples, str(self._random.random())
+        train = partial(self._learner.train, progress=lambda *_: None, patients=self._patients)
         for inner_round in range(1, training.inner_rounds + 1):
             steps = None if training.gradient_averaging else training.select_steps(len(examples), inner_round)
-            adapter = self._learner.train(
-                adapter, examples, seed, number, lambda *_: None, steps, patients=self._patients
-            ).tensors
+            trained = train(adapter, examples, seed, number, steps=steps, optimizer=self._optimizer)
+            adapter = trained.tensors
+            # With gradient averaging, the server's optimizer lasts only for the round.
+            self._optimizer = None if training.gradient_averaging else trained.optimizer
         return adapter
 
     def attack(self, adapter: Tensors, rounds: int) -> AuditResult:

@@ -97,7 +97,7 @@ class GradientAveraging:
             records = [each.records for each in terms.metrics.values()]
             steps = training.count_steps(sum(records) // len(records))
         step = StepRange(number - 1, number, steps)
-        (learning_rate,) = compute_learning_rates(training, request.job.round_number, step)
+        (learning_rate,) = compute_learning_rates(training, request.job.round_number, step, number - 1)
         chunks = self.optimizer.step(start, terms.tensors, terms.weights, learning_rate)
         # The loss of a single batch is noisy, so average a quarter of the steps, as a site does otherwise.
         return InnerRoundResult(chunks, terms.metrics, steps, loss_window=max(1, steps // 4))

@@ -1,11 +1,15 @@
-"""A site's checkpoints on disk, from which it resumes or replays the inner rounds of a retried round.
+"""A site's checkpoints on disk, from which it resumes or replays inner rounds, and continues its optimizer.
 
-Each task has one folder, for its latest round, with two files per inner round:
+Each task has one folder. A subfolder for its latest round has two files per inner round:
 
 * `N.json`, the receipt, says that the steps were charged, and counts the retries. The network's server can
   observe budgets, so a receipt never depends on a record's content or on how training went.
-* `N.checkpoint` holds the training state, and finally the result: a line of JSON, one or three safetensors
-  files, and the SHA-256 of all that.
+* `N.checkpoint` holds the training state, and finally the result: a line of JSON, some safetensors files, and
+  the SHA-256 of all that.
+
+Beside it, `ROUND-N.optimizer` holds AdamW's state after an inner round, in the same format. Training
+continues from the latest earlier one, if that is from exactly the same examples. Two are kept: the latest,
+and the one with which its round began, so that a repeated round gives the same result.
 
 Checkpoints hold no records, but may hold updates without noise. Failing to store one is logged, and never
 fails the work. See ADR 0084.
@@ -13,6 +17,8 @@ fails the work. See ADR 0084.
 
 import hashlib
 import json
+import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -35,7 +41,7 @@ from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.results import Update
 from tier_local.site.settings import SiteFile
 from tier_local.training.task_model import AnyExample
-from tier_local.training.training_state import TrainingState
+from tier_local.training.training_state import OptimizerState, TrainingState
 
 CHECKPOINTS_FOLDER = "checkpoints"
 MAX_TASKS = 4
@@ -43,7 +49,8 @@ MAX_AGE_S = 7 * 86_400
 _RESERVED_BYTES, _RESERVED_ADAPTERS = 256 << 20, 4
 """Disk space that a checkpoint leaves free, for the egress log and for adapters in transit."""
 _ALIGNMENT_BYTES, _DIGEST_BYTES = 8, 32
-_FORMAT = "collegium.checkpoint/3"
+_FORMAT = "collegium.checkpoint/4"
+_OPTIMIZER_NAME = re.compile(r"([0-9]+)-([0-9]+)\.optimizer")
 
 
 class _Receipt(BaseModel):
@@ -61,11 +68,12 @@ class RoundCheckpoints:
     def __init__(self, site: SiteFile, spec: TaskSpec, request: Request) -> None:
         root = site.state_folder / CHECKPOINTS_FOLDER
         self._root, self._manifest, self._log = root, spec.manifest, site.log_locally
-        self._task_digest, self._inner_round = spec.digest, request.inner_round.number
-        self._folder = root / f"{self._task_digest}-{request.job.round_number}-{request.job.parent_digest}"
+        self._round, self._inner_round = request.job.round_number, request.inner_round.number
+        self._task_folder = root / spec.digest
+        self._folder = self._task_folder / f"{self._round}-{request.job.parent_digest}"
         self._receipt_file = self._folder / f"{self._inner_round}.json"
         self._file = self._receipt_file.with_suffix(".checkpoint")
-        self._request_digest = self._key = ""
+        self._request_digest = self._examples_digest = ""
 
     def count_paid_steps(self) -> int:
         """Count the steps of this and later inner rounds that an identical retry would not be charged for."""
@@ -82,14 +90,18 @@ class RoundCheckpoints:
             start: The adapter that the inner round starts from.
             records_version: Changes with the records file, the policy and the withdrawals.
         """
-        request = json.dumps([_FORMAT, self._folder.name, self._inner_round, records_version]).encode()
+        position = [self._task_folder.name, self._folder.name, self._inner_round]
+        request = json.dumps([_FORMAT, *position, records_version]).encode()
         self._request_digest = digest_chunks(chain([request], self._manifest.iter_chunks(start)))
         with self._logging_errors():
             self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
             with locked_folder(self._root):
                 self._prune()
+                self._task_folder.mkdir(mode=0o700, exist_ok=True)
                 self._folder.mkdir(mode=0o700, exist_ok=True)
-                obsolete = list(self._folder.glob(f"{PARTIAL_PREFIX}*"))
+                # It expires once the task has not trained for some time.
+                os.utime(self._task_folder)
+                obsolete = list(self._task_folder.rglob(f"{PARTIAL_PREFIX}*"))
                 if self._find_own_receipt() is None:
                     obsolete += [*self._list_remaining("json"), *self._list_remaining("checkpoint")]
                 for file in obsolete:
@@ -118,42 +130,64 @@ class RoundCheckpoints:
 
     def load(self, examples: Iterable[AnyExample]) -> TrainingState | Update | None:
         """Return the training state or the result that was saved for this request and examples, if any."""
-        self._key = digest_chunks(
-            chain([self._request_digest.encode()], (each.to_bytes() for each in examples))
-        )
-        try:
-            return self._read()
-        except FileNotFoundError:
+        self._examples_digest = digest_chunks(each.to_bytes() for each in examples)
+        header, tensors = self._read(self._file)
+        if header.get("request") != self._request_digest:
             return None
-        except (OSError, ValueError, ProtocolError) as error:
-            self._log(f"discarded the damaged checkpoint {self._file}: {error}")
-            with self._logging_errors():
-                self._file.unlink()
-            return None
+        if "state" in header:
+            return TrainingState(tensors[0], OptimizerState(tensors[1:], header["steps"]), **header["state"])
+        return Update(adapter=tensors[0], metrics=header["metrics"], result_id=header["result_id"])
+
+    def load_optimizer(self) -> OptimizerState | None:
+        """Return the optimizer's state from the latest earlier inner round on the examples of `load`."""
+        for file in self._list_optimizers(before=(self._round, self._inner_round)):
+            header, moments = self._read(file)
+            if header:
+                return OptimizerState(moments, header["steps"])
+        return None
 
     def save_state(self, state: TrainingState) -> None:
         """Replace the inner round's checkpoint with the state of its unfinished training."""
-        fields = {name: value for name, value in vars(state).items() if name != "tensors"}
-        self._write({"state": fields}, state.tensors)
+        fields = {name: value for name, value in vars(state).items() if name not in ("weights", "optimizer")}
+        header = {"state": fields, "steps": state.optimizer.steps}
+        self._write(self._file, header, [state.weights, *state.optimizer.moments])
 
-    def save_result(self, result: Update) -> None:
-        """Replace the inner round's checkpoint with its trained adapter and metrics."""
-        self._write({"metrics": result.metrics, "result_id": result.result_id}, [result.adapter])
+    def save_result(self, result: Update, optimizer: OptimizerState | None) -> None:
+        """Replace the inner round's checkpoint with its result, and keep the optimizer's state, if any."""
+        latest = self._task_folder / f"{self._round}-{self._inner_round}.optimizer"
+        # First, because a result is replayed without training. Until then, a retry needs the earlier state.
+        if optimizer is not None:
+            self._write(latest, {"steps": optimizer.steps}, optimizer.moments)
+        self._write(self._file, {"metrics": result.metrics, "result_id": result.result_id}, [result.adapter])
+        with self._logging_errors():
+            kept = [latest, *self._list_optimizers(before=(self._round, 1))[:1]]
+            for file in set(self._task_folder.glob("*.optimizer")).difference(kept):
+                file.unlink(missing_ok=True)
 
     def delete(self, *, keeps_round: bool) -> None:
         """Delete the expired checkpoints of any task, and unless `keeps_round`, those of this round."""
         with self._logging_errors(), suppress(FileNotFoundError), locked_folder(self._root):
-            for folder in self._root.iterdir():
-                if (folder == self._folder and not keeps_round) or _has_expired(folder):
-                    shutil.rmtree(folder)
+            for folder in filter(_has_expired, list(self._root.iterdir())):
+                shutil.rmtree(folder)
+            if not keeps_round:
+                shutil.rmtree(self._folder)
+
+    def delete_task(self) -> None:
+        """Delete all that is kept for the task, once it has ended."""
+        with self._logging_errors():
+            delete_checkpoints(self._root.parent, self._task_folder.name)
 
     def _prune(self) -> None:
-        others = [folder for folder in list_newest_first(self._root) if folder != self._folder]
-        current = [
-            each for each in others if not (each.name.startswith(self._task_digest) or _has_expired(each))
-        ]
-        for folder in set(others) - set(current[: MAX_TASKS - 1]):
+        others = [folder for folder in list_newest_first(self._root) if folder != self._task_folder]
+        current = [each for each in others if not _has_expired(each)][: MAX_TASKS - 1]
+        for folder in {*others, *self._task_folder.glob("*/")} - {*current, self._folder}:
             shutil.rmtree(folder)
+
+    def _list_optimizers(self, before: tuple[int, int]) -> list[Path]:
+        """List the optimizer's states from before a round and inner round, the latest first."""
+        matches = ((file, _OPTIMIZER_NAME.fullmatch(file.name)) for file in self._task_folder.glob("*"))
+        files = {(int(match[1]), int(match[2])): file for file, match in matches if match}
+        return [files[position] for position in sorted(files, reverse=True) if position < before]
 
     def _list_remaining(self, extension: str) -> list[Path]:
         """List the files of this and later inner rounds."""
@@ -177,25 +211,31 @@ class RoundCheckpoints:
         receipt = _Receipt(request_digest=self._request_digest, steps=steps, retries=retries)
         atomic_write(self._receipt_file, receipt.model_dump_json().encode(), is_private=True)
 
-    def _read(self) -> TrainingState | Update | None:
-        with self._file.open("rb") as file:
-            data = map_file(file)
-            body, digest = data[:-_DIGEST_BYTES], bytes(data[-_DIGEST_BYTES:])
-            if not body or sha256_digest(body) != format_digest(digest):
-                raise ValueError("its checksum is wrong")
-            header = json.loads(line := file.readline())
-        if header["key"] != self._key:
-            return None
-        size = self._manifest.file_bytes
-        tensors: list[Tensors] = [
-            self._manifest.decode(body[start : start + size]) for start in range(len(line), len(body), size)
-        ]
-        if "state" in header:
-            return TrainingState(tensors, **header["state"])
-        return Update(adapter=tensors[0], metrics=header["metrics"], result_id=header["result_id"])
+    def _read(self, path: Path) -> tuple[dict[str, Any], list[Tensors]]:
+        """Return a file's header and tensors; or delete it, and return neither, if it is of no use."""
+        try:
+            with path.open("rb") as file:
+                data = map_file(file)
+                body, digest = data[:-_DIGEST_BYTES], bytes(data[-_DIGEST_BYTES:])
+                if not body or sha256_digest(body) != format_digest(digest):
+                    raise ValueError("its checksum is wrong")
+                header = json.loads(line := file.readline())
+            if header["examples"] == self._examples_digest:
+                size = self._manifest.file_bytes
+                starts = range(len(line), len(body), size)
+                return header, [self._manifest.decode(body[start : start + size]) for start in starts]
+            self._log(f"discarded the checkpoint {path}, because the training records have changed")
+        except FileNotFoundError:
+            return {}, []
+        except (OSError, ValueError, ProtocolError) as error:
+            self._log(f"discarded the damaged checkpoint {path}: {error}")
+        with self._logging_errors():
+            path.unlink()
+        return {}, []
 
-    def _write(self, header: dict[str, Any], tensors: Sequence[Tensors]) -> None:
-        line = json.dumps(header | {"key": self._key}).encode()
+    def _write(self, path: Path, header: dict[str, Any], tensors: Sequence[Tensors]) -> None:
+        keys = {"request": self._request_digest, "examples": self._examples_digest}
+        line = json.dumps(header | keys).encode()
         line += b" " * (-(len(line) + 1) % _ALIGNMENT_BYTES) + b"\n"
         needed_bytes = (len(tensors) + _RESERVED_ADAPTERS) * self._manifest.file_bytes + _RESERVED_BYTES
         with self._logging_errors(), locked_folder(self._root):
@@ -205,7 +245,7 @@ class RoundCheckpoints:
             if shutil.disk_usage(self._folder).free < needed_bytes:
                 raise OSError(f"{needed_bytes >> 20} MiB of free disk space are needed")
             checksum = hashlib.sha256()
-            with atomic_writer(self._file, is_private=True) as file:
+            with atomic_writer(path, is_private=True) as file:
                 for chunk in chain([line], *map(self._manifest.iter_chunks, tensors)):
                     checksum.update(chunk)
                     file.write(chunk)

@@ -111,6 +111,7 @@ class _Handlers:
             case Deliver():
                 permit, approved = self.permit, self.permit.read_policy().grants
                 store_final_model(permit.site.state_folder, permit.spec, request, permit, approved)
+                permit.checkpoints.delete_task()
                 return results.Receipt()
             case Aggregate():
                 return self._aggregate(request)

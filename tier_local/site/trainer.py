@@ -70,7 +70,7 @@ class Trainer:
         if saved is not None:
             log(f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}")
         if self._model.learner is None:
-            update = self._finish(self._run_plugin(cache), None)
+            update, optimizer = self._finish(self._run_plugin(cache), None), None
         else:
             trained = self._model.learner.train(
                 self._start,
@@ -79,13 +79,14 @@ class Trainer:
                 self._request.job.round_number,
                 self._progress,
                 steps,
+                optimizer=None if checkpoints is None else checkpoints.load_optimizer(),
                 resume=saved,
                 save=None if checkpoints is None else checkpoints.save_state,
                 patients=self._permit.mechanism.group(self._dataset),
             )
-            update = self._finish(trained.tensors, trained)
+            update, optimizer = self._finish(trained.tensors, trained), trained.optimizer
         if checkpoints is not None:
-            checkpoints.save_result(update)
+            checkpoints.save_result(update, optimizer)
         return update
 
     def _compute_gradient(self, cache: SiteCache) -> Update:

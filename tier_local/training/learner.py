@@ -49,10 +49,10 @@ from tier_local.training.task_model import (
 from tier_local.training.token_budget import TokenBudget
 from tier_local.training.training_state import (
     CheckpointTimer,
+    HostArrays,
+    OptimizerState,
     SaveCallback,
     TrainingState,
-    capture_optimizer,
-    restore_optimizer,
 )
 
 _LENGTH_POOL_BATCHES = 8
@@ -80,6 +80,8 @@ class TrainedAdapter:
     """Distinct records behind the first or the last loss, whichever has fewer."""
     dropped_examples: int
     """Number of times an example was dropped from a step because its gradient diverged or failed."""
+    optimizer: OptimizerState | None = None
+    """The state to continue from; None for a gradient, and with differential privacy."""
 
 
 class Learner:
@@ -130,11 +132,12 @@ class Learner:
         progress: ProgressCallback,
         steps: StepRange | None = None,
         *,
+        optimizer: OptimizerState | None = None,
         resume: TrainingState | None = None,
         save: SaveCallback | None = None,
         patients: Patients | None = None,
     ) -> TrainedAdapter:
-        """Train an adapter with AdamW, from fresh optimizer state.
+        """Train an adapter with AdamW.
 
         On a CPU, equal arguments give identical weights, unless a lack of memory changes the micro-batches.
 
@@ -144,7 +147,7 @@ class Learner:
         A classifier's logits are adjusted to the examples' mix of labels, unless they already have offsets.
 
         A task with differential privacy gets DP-SGD instead. It ignores `seed`, never gives the same weights
-        twice, counts no labels, and reports no losses or tokens.
+        twice, counts no labels, and reports no losses, tokens or optimizer state.
 
         Args:
             parent: The adapter to start from.
@@ -153,6 +156,7 @@ class Learner:
             round_number: The round, from 1. Sets the position in the learning rate schedule.
             progress: Called with `(steps done, total steps)`, counted over the whole round.
             steps: The part of the round to train. Default: all of it.
+            optimizer: The state with which earlier training on these examples ended. Default: a fresh one.
             resume: A checkpoint from a call with the same other arguments. Its steps are not repeated, and
                 on a CPU the result is identical.
             save: Called with a checkpoint between steps, so rarely that it takes about 2 % of the time.
@@ -164,7 +168,7 @@ class Learner:
             steps = StepRange(0, total, total)
         self._adapter.load(parent)
         rows = self._prepare(examples, range(len(examples)), steps.total)
-        optimize = partial(self._optimize, round_number, steps, progress, resume, save)
+        optimize = partial(self._optimize, round_number, steps, progress, optimizer, resume, save)
         if self._spec.privacy is not None:
             if patients is None:
                 raise ValueError("a task with differential privacy needs `patients`")
@@ -376,35 +380,41 @@ class Learner:
         round_number: int,
         steps: StepRange,
         progress: ProgressCallback,
+        earlier: OptimizerState | None,
         resume: TrainingState | None,
         save: SaveCallback | None,
         backward: Callable[[int, Callable[[], None]], tuple[float, int, int]],
     ) -> TrainedAdapter:
         """Run the optimizer. `backward` takes a step's index in `steps`, and works like `_backward`."""
-        training, parameters = self._spec.training, list(self._adapter.parameters.values())
-        # After each restart, momentum would overweight the first steps' noise, which should average out.
-        betas = (0.9 if self._spec.privacy is None else 0.0, 0.999)
+        training, parameters = self._spec.training, self._adapter.parameters
+        # A private task's optimizer restarts in every inner round, or steps that were never released and paid
+        # for could reach a later update. Momentum would then overweight the first steps' noise.
+        is_private = self._spec.privacy is not None
         optimizer = torch.optim.AdamW(
-            parameters,
+            list(parameters.values()),
             lr=training.learning_rate,
-            betas=betas,
+            betas=(0.0 if is_private else 0.9, 0.999),
             eps=training.adam_epsilon,
             weight_decay=training.weight_decay,
         )
+        losses, trained_tokens, dropped = list[float](), 0, 0
         if resume is not None:
-            restore_optimizer(resume, self._adapter.parameters, optimizer)
+            for name, parameter in parameters.items():
+                parameter.detach().copy_(parameter.new_tensor(resume.weights[name]))
+            resume.optimizer.restore(parameters, optimizer)
             self._loss_scaler.load_state_dict(resume.loss_scaler)
-        past = resume or TrainingState()
-        losses, trained_tokens, dropped = list(past.losses_nats), past.trained_tokens, past.dropped_examples
-        timer = CheckpointTimer(sum(each.nbytes for each in parameters))
+            losses += resume.losses_nats
+            trained_tokens, dropped = resume.trained_tokens, resume.dropped_examples
+        elif earlier is not None:
+            earlier.restore(parameters, optimizer)
+        timer = CheckpointTimer(sum(each.nbytes for each in parameters.values()))
 
         def capture() -> TrainingState:
-            state = capture_optimizer(self._adapter.parameters, optimizer)
-            state.loss_scaler, state.losses_nats = self._loss_scaler.state_dict(), losses.copy()
-            state.trained_tokens, state.dropped_examples = trained_tokens, dropped
-            return state
+            state, scaler = OptimizerState.capture(parameters, optimizer), self._loss_scaler.state_dict()
+            return TrainingState(HostArrays(parameters), state, scaler, [*losses], trained_tokens, dropped)
 
-        rates = compute_learning_rates(training, round_number, steps)
+        earlier_steps = max(earlier.steps.values(), default=0) if earlier else 0
+        rates = compute_learning_rates(training, round_number, steps, earlier_steps)
         for index in range(len(losses), len(steps)):
             for group in optimizer.param_groups:
                 group["lr"] = rates[index]
@@ -419,7 +429,8 @@ class Learner:
                 timer.save_if_due(lambda: save(capture()))
             progress(step + 1, steps.total)
         self._adapter.module.eval()
-        # Free the gradients and Adam moments, which are three times the adapter's size.
+        final = None if is_private else OptimizerState.capture(parameters, optimizer)
+        # Free the gradients now, and Adam's moments with the result: three times the adapter's size.
         optimizer.zero_grad(set_to_none=True)
         optimizer.state.clear()
         quarter = max(1, len(steps) // 4)
@@ -430,6 +441,7 @@ class Learner:
             trained_tokens=trained_tokens,
             records_per_loss=0,
             dropped_examples=dropped,
+            optimizer=final,
         )
 
     def _backward_privately(

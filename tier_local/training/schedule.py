@@ -3,21 +3,22 @@
 from contracts.task.training import StepRange, Training
 
 
-def compute_learning_rates(training: Training, round_number: int, steps: StepRange) -> list[float]:
-    """Return the learning rate of each step: linear warmup, then constant, linear or cosine decay.
+def compute_learning_rates(
+    training: Training, round_number: int, steps: StepRange, optimizer_steps: int = 0
+) -> list[float]:
+    """Return the learning rate of each step: linear warmup, then the schedule's shape.
 
     Args:
         training: The task's training settings. Their schedule spans all rounds.
         round_number: The round, from 1.
         steps: The site's steps within that round.
+        optimizer_steps: The steps that the optimizer has taken before these; 0 for a fresh one.
     """
     earlier = (round_number - 1) * steps.total
-    # With gradient averaging, the server keeps one optimizer for the whole round.
-    restart = 0 if training.gradient_averaging else steps.start
     return [
         _learning_rate(training, earlier + step, steps.total)
-        * min(1.0, (step - restart + 1) / (training.schedule.restart_warmup_steps + 1))
-        for step in range(steps.start, steps.stop)
+        * min(1.0, (optimizer_steps + index + 1) / (training.schedule.restart_warmup_steps + 1))
+        for index, step in enumerate(range(steps.start, steps.stop))
     ]
 
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Self
 
 from contracts.adapter.manifest import FloatArray, Tensors
 
@@ -19,43 +19,74 @@ _INTERVAL_PER_SAVE_TIME = 50
 _ASSUMED_BYTES_PER_SECOND = 100e6
 
 
-@dataclass
-class TrainingState:
-    """A checkpoint of `Learner.train`, as plain data and arrays. The default is the state before any step.
+@dataclass(frozen=True)
+class OptimizerState:
+    """AdamW's state. It carries traces of recent gradients, and so never leaves the hospital.
 
     Attributes:
-        tensors: The trainable parameters, and AdamW's two moments; each with the adapter's names and shapes.
-            With full fine-tuning the parameters are the weights themselves, because their difference to the
-            base model would be rounded.
-        optimizer_steps: AdamW's step count for each parameter that has had a gradient.
+        moments: The first and the second moment; each with the adapter's names and shapes.
+        steps: The step count of each parameter that has had a gradient.
+    """
+
+    moments: Sequence[Tensors]
+    steps: Mapping[str, int]
+
+    @classmethod
+    def capture(cls, parameters: Mapping[str, Tensor], optimizer: AdamW) -> Self:
+        """Return views of an optimizer's state for the named parameters, which its next step changes."""
+        states = {name: optimizer.state[each] for name, each in parameters.items() if each in optimizer.state}
+        moments = [
+            {
+                # Expanded, so that a frozen parameter takes no memory.
+                name: states[name][moment] if name in states else each.new_zeros(()).expand(each.shape)
+                for name, each in parameters.items()
+            }
+            for moment in _MOMENTS
+        ]
+        return cls(list(map(HostArrays, moments)), {name: int(each["step"]) for name, each in states.items()})
+
+    def restore(self, parameters: Mapping[str, Tensor], optimizer: AdamW) -> None:
+        """Copy this state into a new optimizer, given its parameters by name and in its order."""
+        restored = optimizer.state_dict()
+        for index, (name, parameter) in enumerate(parameters.items()):
+            if name in self.steps:
+                values = (parameter.new_tensor(each[name]) for each in self.moments)
+                restored["state"][index] = dict(zip(_MOMENTS, values, strict=True), step=self.steps[name])
+        optimizer.load_state_dict(restored)
+
+
+@dataclass(frozen=True)
+class TrainingState:
+    """A checkpoint of `Learner.train`, as plain data and arrays.
+
+    Attributes:
+        weights: The trainable parameters, with the adapter's names and shapes. With full fine-tuning these
+            are the weights themselves, because their difference to the base model would be rounded.
+        optimizer: Their optimizer's state.
         loss_scaler: The result of `LossScaler.state_dict`.
         losses_nats: The loss of each step so far.
         trained_tokens: Target tokens so far.
         dropped_examples: Diverging examples so far.
     """
 
-    tensors: list[Tensors] = field(default_factory=list)
-    optimizer_steps: dict[str, int] = field(default_factory=dict)
-    loss_scaler: dict[str, float] = field(default_factory=dict)
-    losses_nats: list[float] = field(default_factory=list)
-    trained_tokens: int = 0
-    dropped_examples: int = 0
+    weights: Tensors
+    optimizer: OptimizerState
+    loss_scaler: dict[str, float]
+    losses_nats: list[float]
+    trained_tokens: int
+    dropped_examples: int
 
 
 SaveCallback = Callable[[TrainingState], None]
 """Stores a checkpoint. Its arrays may be views of the model, and are valid only during the call."""
 
 
-def capture_optimizer(parameters: Mapping[str, Tensor], optimizer: AdamW) -> TrainingState:
-    """Return a checkpoint that holds only the named parameters and their optimizer's state."""
-    states = {name: optimizer.state[each] for name, each in parameters.items() if each in optimizer.state}
-    steps = {name: int(each["step"]) for name, each in states.items()}
-    unused = {name: each.new_zeros(each.shape) for name, each in parameters.items() if name not in states}
-    moments = [unused | {name: each[moment] for name, each in states.items()} for moment in _MOMENTS]
-    return TrainingState([_HostArrays(each) for each in (parameters, *moments)], steps)
+def parse_optimizer(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a dataclass's fields as they came from another process, with `optimizer` as an object again."""
+    return {**fields, "optimizer": fields["optimizer"] and OptimizerState(**fields["optimizer"])}
 
 
-class _HostArrays(Mapping[str, FloatArray]):
+class HostArrays(Mapping[str, FloatArray]):
     """Tensors as NumPy arrays. Those on a GPU are copied at each lookup, and so never all at once."""
 
     def __init__(self, tensors: Mapping[str, Tensor]) -> None:
@@ -69,26 +100,6 @@ class _HostArrays(Mapping[str, FloatArray]):
 
     def __len__(self) -> int:
         return len(self._tensors)
-
-
-def restore_optimizer(state: TrainingState, parameters: Mapping[str, Tensor], optimizer: AdamW) -> None:
-    """Load a checkpoint into a model's parameters and their optimizer.
-
-    Args:
-        state: The checkpoint.
-        parameters: The trainable parameters by name, in the optimizer's order.
-        optimizer: A new optimizer.
-    """
-    weights, *moments = state.tensors
-    restored = optimizer.state_dict()
-    for index, (name, parameter) in enumerate(parameters.items()):
-        parameter.detach().copy_(parameter.new_tensor(weights[name]))
-        if name in state.optimizer_steps:
-            values = {
-                key: parameter.new_tensor(each[name]) for key, each in zip(_MOMENTS, moments, strict=True)
-            }
-            restored["state"][index] = {"step": state.optimizer_steps[name], **values}
-    optimizer.load_state_dict(restored)
 
 
 class CheckpointTimer:

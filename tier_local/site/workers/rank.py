@@ -41,7 +41,7 @@ from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.settings import Strategy
 from tier_local.training.task_model import AnyExample
-from tier_local.training.training_state import TrainingState
+from tier_local.training.training_state import TrainingState, parse_optimizer
 
 if TYPE_CHECKING:
     from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
@@ -196,9 +196,9 @@ class Worker:
         return self._run(
             "train",
             steps=None if steps is None else StepRange(**steps),
-            resume=None if resume is None else TrainingState(**resume),
+            resume=None if resume is None else TrainingState(**parse_optimizer(resume)),
             save=self._save_checkpoint if wants_checkpoints and self._rank == 0 else None,
-            **arguments,
+            **parse_optimizer(arguments),
         )
 
     def _run(self, method: str, **arguments: Any) -> object:

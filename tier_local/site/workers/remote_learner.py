@@ -19,7 +19,7 @@ from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.scoring import StratumSums
 from tier_local.training.task_model import AnyExample, ProgressCallback, Scores
 from tier_local.training.token_budget import TokenBudget
-from tier_local.training.training_state import SaveCallback, TrainingState
+from tier_local.training.training_state import OptimizerState, SaveCallback, TrainingState, parse_optimizer
 
 
 class RemoteLearner:
@@ -93,6 +93,7 @@ class RemoteLearner:
         progress: ProgressCallback,
         steps: StepRange | None = None,
         *,
+        optimizer: OptimizerState | None = None,
         resume: TrainingState | None = None,
         save: SaveCallback | None = None,
         patients: Patients | None = None,
@@ -104,7 +105,7 @@ class RemoteLearner:
 
         def on_checkpoint(fields: dict[str, Any]) -> str:
             assert save is not None
-            save(TrainingState(**fields))
+            save(TrainingState(**parse_optimizer(fields)))
             return "saved"
 
         start = (
@@ -115,13 +116,13 @@ class RemoteLearner:
             "seed": seed,
             "round_number": round_number,
             "steps": steps,
+            "optimizer": optimizer,
             "resume": resume,
             "patients": patients,
             "wants_checkpoints": save is not None,
         }
-        return TrainedAdapter(
-            **self._call("train", examples, arguments, progress, start, checkpoint=on_checkpoint)
-        )
+        trained = self._call("train", examples, arguments, progress, start, checkpoint=on_checkpoint)
+        return TrainedAdapter(**parse_optimizer(trained))
 
     def compute_gradient(
         self,

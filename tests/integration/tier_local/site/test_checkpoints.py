@@ -14,6 +14,7 @@ import pytest
 
 from contracts.digests import sha256_digest
 from tests.integration.tier_local.server.test_inner_rounds import with_training
+from tests.support.local_policies import make_private
 from tests.support.local_world import LocalWorld, draft, make_world, start, write_records
 from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
@@ -119,6 +120,73 @@ def test_resumed_round_is_identical_and_fits_an_exact_budget(
     assert steps.count == 6
 
 
+def list_optimizers(site: TrainingSite) -> list[Path]:
+    return list((site.state / CHECKPOINTS_FOLDER).rglob("*.optimizer"))
+
+
+def test_optimizer_continues_in_the_next_round_after_a_vote_and_a_restart(
+    world: LocalWorld, site: TrainingSite
+) -> None:
+    site.spec = with_training(world, inner_rounds=2, schedule={"restart_warmup_steps": 3})
+    fresh = site.train(round_number=2)
+    shutil.rmtree(site.state)
+    site.train(1)
+    site.train(2)
+    assert not is_failure(site.request(kind="evaluate"))
+    site.cache = SiteCache()
+    continued = site.train(round_number=2)
+    assert continued[0] != fresh[0]
+    site.train(2, round_number=2)
+    assert len(list_optimizers(site)) == 2
+
+    # A vote deletes the round's results, so an aborted round is computed again.
+    assert not is_failure(site.request(kind="evaluate", round_number=2))
+    assert site.train(round_number=2) == continued
+
+
+def test_lone_hospital_loses_nothing_between_inner_rounds(world: LocalWorld) -> None:
+    def train(inner_rounds: int) -> bytes:
+        settings = {"steps": 12, "inner_rounds": inner_rounds, "schedule": {"restart_warmup_steps": 3}}
+        site = TrainingSite(world, with_training(world, **settings))
+        site.permit()
+        adapter, _ = site.train()
+        for number in range(2, inner_rounds + 1):
+            world.initial_adapter_file.write_bytes(adapter)
+            adapter, _ = site.train(number, start_digest=sha256_digest(adapter))
+        return adapter
+
+    assert train(1) == train(3)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        TrainingSite.withdraw_first_record,
+        lambda site: write_records(site.world.hospital(1) / "train.jsonl", 24, random.Random(9)),
+    ],
+    ids=["withdrawal", "edit"],
+)
+def test_optimizer_does_not_outlast_its_records(
+    site: TrainingSite, change: Callable[[TrainingSite], object]
+) -> None:
+    site.train()
+    (earlier,) = list_optimizers(site)
+    change(site)
+    after = site.train(round_number=2)
+    assert not earlier.exists()
+    delete_checkpoints(site.state)
+    assert not list_optimizers(site)
+    assert site.train(round_number=2) == after
+
+
+def test_private_task_keeps_no_optimizer(world: LocalWorld, site: TrainingSite) -> None:
+    site.spec = make_private(world.spec)
+    site.permit()
+    site.train()
+    assert list_checkpoints(site)
+    assert not list_optimizers(site)
+
+
 @pytest.mark.slow
 def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: Steps, tmp_path: Path) -> None:
     out = tmp_path / "out"
@@ -174,6 +242,7 @@ def test_running_work_stores_nothing_after_a_withdrawal(site: TrainingSite, step
     steps.actions = {2: site.withdraw_first_record, 3: lambda: delete_checkpoints(site.state)}
     assert decode_refusal_rule(site.request()) is Rule.CONSENT
     assert not list_checkpoints(site)
+    assert not list_optimizers(site)
 
 
 def test_damaged_checkpoint_is_logged_and_discarded(site: TrainingSite, steps: Steps) -> None:
@@ -207,6 +276,6 @@ def test_obsolete_checkpoints_are_deleted(world: LocalWorld, site: TrainingSite)
     site.request(kind="evaluate", round_number=2)
     assert len(list_checkpoints(site)) == MAX_TASKS - 1
     for file in list_checkpoints(site):
-        os.utime(file.parent, (0, 0))
+        os.utime(file.parents[1], (0, 0))
     site.train()
     assert len(list_checkpoints(site)) == 1

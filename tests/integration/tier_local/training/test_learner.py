@@ -420,19 +420,17 @@ def test_learning_rate_schedule_spans_the_whole_task() -> None:
     assert constant == [0.05, 0.1, 0.1, 0.1, 0.1, 0.1]
     cosine = rates(Schedule(warmup_steps=2, shape="cosine", rounds=2))
     assert cosine == pytest.approx([0.05, 0.1, 0.1, 0.055, 0.01, 0.01])
+    decay = Schedule(shape="warmup_stable_decay", rounds=2).compute_decay
+    assert list(map(decay, (0, 2 / 3, 5 / 6, 1, 2))) == pytest.approx([1, 1, 0.55, 0.1, 0.1])
 
 
 @pytest.mark.parametrize(
-    ("mode", "expected"),
-    [({"inner_rounds": 2}, [0.5, 1, 1, 0.5, 1, 1]), ({"gradient_averaging": True}, [0.5, 1, 1, 1, 1, 1])],
+    ("optimizer_steps", "expected"), [(0, [0.25, 0.5, 0.75, 1]), (2, [0.75, 1, 1, 1]), (40, [1, 1, 1, 1])]
 )
-def test_learning_rate_warms_up_after_each_optimizer_reset(
-    mode: dict[str, object], expected: list[float]
-) -> None:
-    settings = {"steps": 6, "batch_size": 1, "learning_rate": 1.0, "seed": 1}
-    training = Training.model_validate(settings | mode | {"schedule": Schedule(restart_warmup_steps=1)})
-    parts = [training.select_steps(100, number + 1) for number in range(training.max_inner_rounds)]
-    assert [rate for steps in parts for rate in compute_learning_rates(training, 2, steps)] == expected
+def test_learning_rate_warms_up_only_a_new_optimizer(optimizer_steps: int, expected: list[float]) -> None:
+    schedule = Schedule(restart_warmup_steps=3)
+    training = Training(steps=8, inner_rounds=2, batch_size=1, learning_rate=1.0, schedule=schedule, seed=1)
+    assert compute_learning_rates(training, 2, training.select_steps(100, 2), optimizer_steps) == expected
 
 
 def test_full_fine_tuning_frees_gradients_and_does_not_overwrite_results(

@@ -104,7 +104,7 @@ def test_ranks_clip_each_patient_once_and_add_noise_once(
     patients, saved = [[0]] * 20 + [[0, 1, 2, 3, 4, 5]], list[TrainingState]()
     workers.train(both.parent, both.examples, "", 1, ignore, save=saved.append, patients=patients)
     # Without momentum, Adam's first moment is the noisy sum itself.
-    noisy = np.concatenate([saved[0].tensors[1][name].ravel() for name in both.parent]) / 1e-4
+    noisy = np.concatenate([saved[0].optimizer.moments[0][name].ravel() for name in both.parent]) / 1e-4
     both.alone.with_adapter(both.parent)
     exact = (
         sum_gradients(both.alone, [[both.examples[at] for at in each] for each in patients]).numpy() / 1e-4

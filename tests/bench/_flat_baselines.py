@@ -1,0 +1,87 @@
+"""Flat FedAvg on the quick tasks, tuned on their held-out records. Its runs are stored in the repository.
+
+A stored run is used for as long as the records, the model and the number of steps stay the same.
+"""
+
+import json
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from collegium.system.files import atomic_write, locked_folder
+from contracts.digests import sha256_digest
+from tests.bench._methods import iter_flat_rounds
+from tests.bench._runs import Result, evaluate, validate
+from tests.bench._size import TINY
+from tests.bench._tasks import Task, make_scratch_folder
+from tier_local.data.records import TRAINING_FILE, count_lines
+from tier_local.training.local import search_learning_rate
+
+_STORE = (make_scratch_folder() if TINY else Path(__file__).parent) / "flat_baselines.json"
+_FIRST_RATE = 0.004
+
+
+@dataclass(frozen=True)
+class Baseline:
+    """A variant of flat FedAvg. Every hospital takes Collegium's steps, and the best round counts.
+
+    Attributes:
+        keeps_optimizer: Whether a hospital keeps AdamW's state between rounds.
+        shapes: The schedules to choose from.
+    """
+
+    keeps_optimizer: bool
+    shapes: Sequence[str]
+
+    def measure(self, name: str, tasks: Sequence[Task]) -> tuple[list[Result], str]:
+        """Tune on the first of a quick task's seeds; return every seed's result, and the chosen settings."""
+        losses: dict[tuple[str, float], float] = {}
+
+        def try_rate(shape: str, rate: float) -> float:
+            losses[shape, rate] = self._run(name, tasks[0], shape, rate).validation_nats
+            return losses[shape, rate]
+
+        rate = _FIRST_RATE
+        for shape in self.shapes:
+            rate = search_learning_rate(partial(try_rate, shape), rate)
+        shape, rate = min(losses, key=losses.__getitem__)
+        return [self._run(name, task, shape, rate) for task in tasks], f"{shape} at {rate:g}"
+
+    def _run(self, name: str, task: Task, shape: str, rate: float) -> Result:
+        optimizer = "kept" if self.keeps_optimizer else "fresh"
+        key = f"{name}, seed {task.spec.training.seed}, {optimizer} optimizer, {shape} at {rate:g}"
+        stored, inputs = _read_store().get(key, {}), _digest_inputs(task)
+        if stored.pop("inputs", None) == inputs:
+            return Result(**stored)
+        schedule = {"shape": shape, "rounds": None if shape == "constant" else task.terms.rounds}
+        task = task.with_training(learning_rate=rate, schedule=schedule | {"restart_warmup_steps": 3})
+        rounds = iter_flat_rounds(task, keeps_optimizer=self.keeps_optimizer)
+        result = evaluate(task, min(rounds, key=partial(validate, task)))
+        sys.stderr.write(f"flat FedAvg, {key}: validation loss {result.validation_nats:.3f}\n")
+        metrics = {field: round(value, 4) for field, value in vars(result).items() if type(value) is float}
+        with locked_folder(_STORE.parent):
+            runs = _read_store() | {key: {"inputs": inputs, "test_accuracy": None, **metrics}}
+            lines = (f"  {json.dumps(each)}: {json.dumps(runs[each])}" for each in sorted(runs))
+            atomic_write(_STORE, ("{\n" + ",\n".join(lines) + "\n}\n").encode())
+        return result
+
+
+BASELINES: Mapping[str, Baseline] = {
+    "flat": Baseline(keeps_optimizer=False, shapes=("constant", "cosine")),
+    "flat_same_optimizer": Baseline(keeps_optimizer=True, shapes=("warmup_stable_decay",)),
+}
+"""FedAvg as Flower's and NVFlare's examples run it, and with Collegium's optimizer and schedule."""
+
+
+def _read_store() -> dict[str, dict[str, object]]:
+    return json.loads(_STORE.read_bytes()) if _STORE.exists() else {}
+
+
+def _digest_inputs(task: Task) -> str:
+    spec, training = task.spec, task.spec.training
+    steps = [training.count_steps(count_lines(file)) for file in sorted(task.data.rglob(TRAINING_FILE))]
+    model = spec.model_dump(mode="json", include={"base_model", "adapter", "data", "initial_adapter_digest"})
+    inputs = [task.describe()["records"], model, steps, training.batch_size, task.terms.rounds]
+    return sha256_digest(json.dumps(inputs, sort_keys=True).encode())[2:18]

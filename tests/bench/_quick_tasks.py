@@ -1,0 +1,176 @@
+"""The three tasks of `learning.quick`: drafts for SmolLM2-135M that adapt only its top two blocks.
+
+The blocks below give a record the same activations in every run, so those are computed once and kept on disk.
+"""
+
+import gzip
+import json
+import random
+import re
+import sqlite3
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from itertools import chain
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+import torch
+
+import collegium
+from contracts.task.defaults import Settings
+from deploy.demo import icd10, profile, toy_data
+from tests.bench._datasets import read_rows
+from tests.bench._medquad import find_medquad
+from tests.bench._size import TINY
+from tests.bench._tasks import PROFILE, TEST_FILE, Task, add_model, make_scratch_folder
+from tests.support.kind_data import Rows
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.kinds.language.activation_cache import ActivationCache
+from tier_local.kinds.language.encoding import Example
+
+_BLOCKS = [1] if TINY else [28, 29]
+_TRAINING, _HELDOUT = (20, 12) if TINY else (200, 30)
+"""Records per hospital, for sentiment and MedQuAD."""
+_SENTIMENT_SHARES = (0.7, 0.22, 0.08)
+_MAX_ANSWER_CHARS = 90
+_STORE = Path("var/bench/activations.sqlite")
+
+
+def build_quick_task(name: str, seed: int, changes: Settings) -> Task:
+    """Draft one of `QUICK_TASKS`, with these changes. The seed also divides the records."""
+    folder = make_scratch_folder()
+    own = QUICK_TASKS[name](folder / "data")
+    _shuffle_records(folder / "data", random.Random(seed))
+    rows = [row | {"site": str(file)} for file in sorted(folder.rglob(TRAINING_FILE)) for row in _read(file)]
+    model = str(collegium.Task.load(PROFILE.draft).spec.base_model.source)
+    draft = collegium.draft(
+        rows, model, site_column="site", one_row_per_person=True, model_cache=add_model(), warn=lambda _: None
+    )
+    draft = draft.update(adapter={"layers_to_transform": _BLOCKS}, training={"seed": seed}).update(**own)
+    built = draft.update(**({"rounds": 1} if TINY else {})).update(**changes).build(folder)
+    terms = built.terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
+    return Task(built.spec, folder, add_model(), terms)
+
+
+def _shuffle_records(folder: Path, order: random.Random) -> None:
+    """Exchange records of the same label or institute among the files, which keeps every file's mix."""
+    files, pools = {file: _read(file) for file in sorted(folder.rglob("*.jsonl"))}, defaultdict(list)
+    for row in chain(*files.values()):
+        pools[row.get("label", row.get("institute"))].append(row)
+    streams = {key: iter(order.sample(pool, len(pool))) for key, pool in pools.items()}
+    for file, rows in files.items():
+        drawn = [next(streams[row.get("label", row.get("institute"))]) for row in rows]
+        _write(file, [{key: row[key] for key in row if key != "institute"} for row in drawn])
+
+
+def _write_icd10(folder: Path) -> Settings:
+    """The demo's records: four specialised networks of two hospitals."""
+    (toy_data if TINY else icd10).build(0, folder, PROFILE.networks, profile.HOSPITALS_PER_NETWORK)
+    # The drafted prompt lists all labels, which makes a record five times as long.
+    return {"rounds": 3, "data": {"template": "plain", "prompt": "Diagnosis: {text}\nSee also:"}}
+
+
+def _write_sentiment(folder: Path) -> Settings:
+    """Financial headlines in three networks of two hospitals, each network with another main label."""
+    labels, size, order = ("negative", "neutral", "positive"), _TRAINING + _HELDOUT, random.Random(0)
+    rows = read_rows("financial_sentiment", [{"text": f"{at}", "label": labels[at % 3]} for at in range(300)])
+    distinct = {row["text"]: row["label"] for row in order.sample(rows, len(rows))}
+    streams = [
+        iter([{"text": text, "label": label} for text in distinct if distinct[text] == label])
+        for label in labels
+    ]
+    hospitals = [
+        [
+            next(streams[(hospital // 2 + rank) % 3])
+            for rank, share in enumerate(_SENTIMENT_SHARES)
+            for _ in range(round(share * size))
+        ]
+        for hospital in range(6)
+    ]
+    test = [next(stream) for stream in streams for _ in range(_TRAINING)]
+    _write_networks(folder, [order.sample(each, len(each)) for each in hospitals], test)
+    return {"data": {"template": "plain", "prompt": "{text} sentiment:"}}
+
+
+def _write_medquad(folder: Path) -> Settings:
+    """The first sentences of MedQuAD's answers, at the six institutes that have the most short ones."""
+    with find_medquad() as source:
+        if source is None:
+            raise ValueError("set DATA to the folder that holds `medquad`")
+        institutes = sorted(map(_read_short_answers, sorted(source.glob("*.jsonl.gz"))), key=len)[-6:]
+    pools = [random.Random(0).sample(each, len(each)) for each in institutes]
+    hospitals = [each[_HELDOUT:][: _TRAINING + _HELDOUT] for each in pools]
+    _write_networks(folder, hospitals, [row for each in pools for row in each[:_HELDOUT]])
+    return {"rounds": 2}
+
+
+def _read_short_answers(file: Path) -> Rows:
+    """Return one chat for each distinct question and distinct first sentence of an answer."""
+    with gzip.open(file) as lines:
+        rows = list(map(json.loads, lines))
+    questions = {re.split(r"(?<=[.?!])\s", row["answer"].strip())[0]: row["question"] for row in rows}
+    answers = {question: answer for answer, question in questions.items() if len(answer) <= _MAX_ANSWER_CHARS}
+    return [
+        {
+            "messages": [{"role": "user", "content": question}, {"role": "assistant", "content": answer}],
+            "institute": file.name,
+        }
+        for question, answer in answers.items()
+    ]
+
+
+def _write_networks(folder: Path, hospitals: Sequence[Rows], test: Rows) -> None:
+    _write(folder / TEST_FILE, test)
+    for number, rows in enumerate(hospitals):
+        home = folder / f"network-{number // 2 + 1}" / f"hospital-{number % 2 + 1}"
+        _write(home / HELDOUT_FILE, rows[:_HELDOUT])
+        _write(home / TRAINING_FILE, rows[_HELDOUT:])
+
+
+def _read(file: Path) -> Rows:
+    return list(map(json.loads, file.read_text().splitlines()))
+
+
+def _write(file: Path, rows: Rows) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+
+QUICK_TASKS: Mapping[str, Callable[[Path], Settings]] = {
+    "icd10": _write_icd10,
+    "sentiment": _write_sentiment,
+    "medquad": _write_medquad,
+}
+"""Each writes its records, and returns the keys in which it differs from the draft."""
+
+
+@contextmanager
+def store_activations(task: Task) -> Iterator[None]:
+    """Let all hospitals of this process keep a task's frozen activations on disk. Only rounding changes."""
+    file = make_scratch_folder() / _STORE.name if TINY else _STORE
+    file.parent.mkdir(parents=True, exist_ok=True)
+
+    states: dict[bytes, torch.Tensor] = {}
+
+    def lookup(cache: Any, rows: Sequence[Example]) -> list[torch.Tensor]:
+        prefix = f"{task.spec.base_model.digest} {len(cache._blocks)} ".encode()
+        keys = {row: prefix + row.input_ids.tobytes() for row in rows}
+        for row in (row for row in rows if keys[row] not in states):
+            for (value,) in database.execute("SELECT value FROM states WHERE key = ?", [keys[row]]):
+                values_TH = np.frombuffer(value, np.float32).reshape(len(row.input_ids), -1)
+                states[keys[row]] = torch.tensor(values_TH)
+        if missing := [row for row in rows if keys[row] not in states]:
+            computed = dict(zip(map(keys.get, missing), cache._run_lower(missing), strict=True))
+            states.update(computed)
+            with database:
+                values = [(key, each.numpy().tobytes()) for key, each in computed.items()]
+                database.executemany("INSERT OR IGNORE INTO states VALUES (?, ?)", values)
+        return [states[keys[row]] for row in rows]
+
+    with closing(sqlite3.connect(file, timeout=600)) as database:
+        database.execute("CREATE TABLE IF NOT EXISTS states (key BLOB PRIMARY KEY, value BLOB)")
+        with patch.object(ActivationCache, "_lookup", lookup):
+            yield
