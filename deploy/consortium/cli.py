@@ -84,7 +84,8 @@ def simulate(
     ] = None,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: Annotated[
-        int | None, typer.Option(help="CPU threads. Default: all cores; 1 if deployed.")
+        int | None,
+        typer.Option(help="CPU threads for each hospital. Default: 1, and all cores for baselines."),
     ] = None,
 ) -> CommandResult:
     """Train a task in a consortium on this machine, under real hospital policies and the default terms."""

@@ -9,12 +9,15 @@ import pkgutil
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from collegium.cli.output import print_status
+from contracts.aggregation.exact_products import single_threaded_blas
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol import settlement
@@ -25,27 +28,33 @@ from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.results import Validation
+from contracts.validation.statistics import NetworkValidation
 from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.errors import InnerJobError, InnerJobRefusedError
-from tier_global.node.inner import read_training_result
+from tier_global.node.inner import TrainingResult, read_training_result
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError
 from tier_local.files import mmap_copy
 from tier_local.messages import JOB_KIND_LABELS
 from tier_local.runners.in_process import InProcessRunner
+from tier_local.runners.site_pool import SitePool
 from tier_local.site.settings import SITE_LOG_FILE
+
+T = TypeVar("T")
 
 
 class InProcessConsortium:
-    """Plays a consortium's rounds. Its hospitals take turns on one loaded model, which `close` frees.
+    """Plays a consortium's rounds. Its hospitals keep the model loaded until `close`.
 
     Args:
         consortium: The task and the hospitals.
         inner_backends: By network name, a subclass of `LocalTierBackend` that misbehaves, as `module:Class`.
         progress: Called with a label, and the numbers of finished and of all units of work.
+        workers: The result of `plan_workers`. With several, hospitals work in parallel, and each network's
+            backend is called in its own thread. Otherwise they take turns in this process.
 
     Attributes:
         backends: The inner tier of each network that takes part in rounds, by name.
@@ -56,14 +65,16 @@ class InProcessConsortium:
         consortium: Consortium,
         inner_backends: Mapping[str, str] | None = None,
         progress: Callable[[str, int, int], None] = lambda *_: None,
+        workers: Sequence[Mapping[str, str]] = (),
     ) -> None:
         self._consortium, self._progress, self._misbehaving = consortium, progress, inner_backends or {}
         self._spec, self._terms = consortium.task.spec, consortium.task.terms
-        self._current_network = ""
+        self._is_parallel = len(workers) > 1
         self._runner = InProcessRunner(
-            lambda kind, done, total: progress(
-                f"{self._current_network}: {JOB_KIND_LABELS.get(kind, 'validating')}", done, total
-            )
+            lambda network, kind, done, total: progress(
+                f"{network}: {JOB_KIND_LABELS.get(kind, 'validating')}", done, total
+            ),
+            SitePool(workers) if self._is_parallel else None,
         )
         self._all_backends: dict[str, LocalTierBackend] = {}
         for name, network in consortium.networks.items():
@@ -100,10 +111,7 @@ class InProcessConsortium:
         with tempfile.TemporaryDirectory() as folder:
             files = RoundFiles(Path(folder), _NoHub())
             files.write_bytes(bytes(parent.data))
-            try:
-                return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
-            except InnerJobError as error:
-                raise self._add_site_log(error) from error
+            return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
 
     def validate(self, model: Parent) -> Validation | None:
         """Validate a model in every network whose hospitals permit that; None if there is none.
@@ -111,36 +119,47 @@ class InProcessConsortium:
         Raises:
             InnerRoundError: A network fails for another reason than a hospital's policy.
         """
-        reports = {}
         with tempfile.TemporaryDirectory() as folder:
             (file := Path(folder, "model")).write_bytes(model.data)
-            for name, backend in self._all_backends.items():
-                self._current_network, deadline_unix_s = name, time.time() + DAY_S
-                job = Job(
-                    kind="validate",
-                    spec=self._spec,
-                    parent_digest=model.digest,
-                    deadline_unix_s=deadline_unix_s,
-                )
-                try:
-                    reports[name] = backend.validate(job, {model.digest: file}, Path(folder, "out"))
-                except InnerJobRefusedError as error:
-                    # As in a deployment. The model is trained, and must not be lost to this.
-                    print_status(f"warning: {name} has not validated the model: {error.detail}")
-                except InnerJobError as error:
-                    raise self._add_site_log(error) from error
+            results = self._run_each(partial(self._validate, model.digest, file), list(self._all_backends))
+        reports = {name: each for name, each in results.items() if each is not None}
         return Validation.combine(reports) if reports else None
 
     def close(self) -> None:
-        """Free the model."""
+        """Free the model, and end the workers."""
         self._runner.close()
+
+    def _run_each(self, work: Callable[[str], T], networks: Sequence[str]) -> dict[str, T]:
+        """Return each network's result in the given order, or raise the first one's error in that order."""
+        if not self._is_parallel:
+            return {each: work(each) for each in networks}
+        # BLAS's limit is for the whole process, so threads that set and restored it would undo each other's.
+        with single_threaded_blas(), ThreadPoolExecutor(len(networks)) as threads:
+            try:
+                return dict(zip(networks, threads.map(work, networks), strict=True))
+            except BaseException:
+                # The other threads end only when their jobs do.
+                self.close()
+                raise
+
+    def _validate(self, digest: str, file: Path, network: str) -> NetworkValidation | None:
+        job = Job(kind="validate", spec=self._spec, parent_digest=digest, deadline_unix_s=time.time() + DAY_S)
+        try:
+            return self._all_backends[network].validate(job, {digest: file}, file.parent / "out" / network)
+        except InnerJobRefusedError as error:
+            # As in a deployment. The model is trained, and must not be lost to this.
+            print_status(f"warning: {network} has not validated the model: {error.detail}")
+            return None
+        except InnerJobError as error:
+            raise self._add_site_log(network, error) from error
 
     def _settle(self, state: "_Round") -> RoundResult:
         spec, parent, names = self._spec, state.parent, state.names
         drawn = draw_networks(spec, self._terms, state.number, self.backends)
         proposers, voters = ([node for node, name in names.items() if name in each] for each in drawn)
-        entries = [self._propose(state, node) for node in proposers]
-        reveals = {node: self._vote(state, node, entries) for node in voters}
+        trained = self._run_each(partial(self._train, state), proposers)
+        entries = [self._propose(state, node, trained[node]) for node in proposers]
+        reveals = self._run_each(partial(self._vote, state, entries), voters)
         tallies = settlement.tally(proposers, voters, reveals, self._terms.tolerance_micronats)
         phase = settlement.phase_after_tally(tallies, len(proposers), len(names))
         model, model_key, improvement = parent, parent.digest, 0
@@ -153,7 +172,8 @@ class InProcessConsortium:
             ]
             digest = scoring.write_next_parent(state.files, spec, parent.digest, accepted)
             candidate = scoring.describe_next_parent(state.files, spec, parent.digest, accepted, digest)
-            attestations = [(digest, self._attest(state, node, candidate)) for node in voters]
+            scores = self._run_each(partial(self._attest, state, candidate), voters)
+            attestations = [(digest, score) for score in scores.values()]
             phase, _ = settlement.decide_outcome(attestations, len(voters))
             improvement = compute_improvement(state.number, attestations, len(voters)).improvement_micronats
             if phase is Phase.FINAL:
@@ -178,15 +198,17 @@ class InProcessConsortium:
             losses_after_nats={name: losses[model_key] for name, losses in honest.items()},
         )
 
-    def _propose(self, state: "_Round", node: str) -> scoring.ProposalEntry:
+    def _train(self, state: "_Round", node: str) -> TrainingResult:
         with self._start_job(state, node, "train") as (job, files, out):
             self.backends[state.names[node]].train(job, files, out)
-            trained = read_training_result(out)
+            return read_training_result(out)
+
+    def _propose(self, state: "_Round", node: str, trained: TrainingResult) -> scoring.ProposalEntry:
         adapter = self._spec.manifest.decode(trained.adapter)
         digest = state.files.write_proposal(self._spec, state.parent, adapter, trained.records)
         return scoring.load_proposal_entry(state.files, self._spec, state.parent, node, digest)
 
-    def _vote(self, state: "_Round", node: str, entries: Sequence[scoring.ProposalEntry]) -> tuple[int, ...]:
+    def _vote(self, state: "_Round", entries: Sequence[scoring.ProposalEntry], node: str) -> tuple[int, ...]:
         evaluate = partial(self._evaluate, state, node)
         vote = scoring.score_proposals(
             state.files, self._spec, state.parent, entries, node, evaluate, state.number
@@ -199,7 +221,7 @@ class InProcessConsortium:
         state.losses_nats[node] = vote.losses_nats
         return vote.scores_micronats
 
-    def _attest(self, state: "_Round", node: str, candidate: scoring.Candidate) -> int:
+    def _attest(self, state: "_Round", candidate: scoring.Candidate, node: str) -> int:
         if candidate.digest not in state.losses_nats[node]:
             state.losses_nats[node] = self._evaluate(state, node, [candidate])
         return scoring.score_aggregate(
@@ -220,7 +242,7 @@ class InProcessConsortium:
     def _start_job(
         self, state: "_Round", node: str, kind: JobKind, candidates: Sequence[scoring.Candidate] = ()
     ) -> Iterator[tuple[Job, JobFiles, Path]]:
-        self._current_network = state.names[node]
+        hospitals = sum(map(len, self._consortium.data_folders.values()))
         phase_s = self._terms.training_s if kind == "train" else self._terms.committing_s
         job = Job(
             kind=kind,
@@ -229,15 +251,18 @@ class InProcessConsortium:
             candidates={each.name: each.recipe or each.digest for each in candidates},
             round_number=state.number,
             # Deployed hospitals work in parallel, so each gets the whole phase.
-            deadline_unix_s=time.time() + phase_s * len(self._consortium.data_folders[self._current_network]),
+            deadline_unix_s=time.time() + phase_s * hospitals,
         )
         with tempfile.TemporaryDirectory() as out:
-            yield job, {digest: state.files.path(digest) for digest in job.input_digests}, Path(out)
+            try:
+                yield job, {digest: state.files.path(digest) for digest in job.input_digests}, Path(out)
+            except InnerJobError as error:
+                raise self._add_site_log(state.names[node], error) from error
 
-    def _add_site_log(self, error: InnerJobError) -> InnerRoundError:
+    def _add_site_log(self, network: str, error: InnerJobError) -> InnerRoundError:
         """Add the cause, which a hospital keeps from its server and writes only to its own log."""
-        message = f"{self._current_network}: {error.detail}"
-        logs = self._consortium.layout.network(self._current_network).glob(f"*/state/{SITE_LOG_FILE}")
+        message = f"{network}: {error.detail}"
+        logs = self._consortium.layout.network(network).glob(f"*/state/{SITE_LOG_FILE}")
         if latest := max(logs, key=lambda each: each.stat().st_mtime_ns, default=None):
             message += f"\n{latest} ends with: " + latest.read_text().rstrip().rpartition("\n")[2]
         return (InvalidInputError if isinstance(error.__cause__, InvalidInputError) else JobFailedError)(

@@ -1,6 +1,5 @@
 """`collegium.simulate`: from a task and a data set to a trained model and its baselines."""
 
-import os
 import shutil
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -25,6 +24,7 @@ from tier_local.evaluation.results import FEDERATED
 from tier_local.files import make_output_folder
 from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.runners.in_process import build_site_file
+from tier_local.runners.site_pool import count_cores, plan_workers
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.simulated import ApprovalOptions
 from tier_local.tasks.check import CheckResult
@@ -100,7 +100,8 @@ def simulate(
         malicious: The networks that reverse and boost their updates, and vote against all others.
         deployed: Start NVFlare, Flower, the hub and a chain, and verify the rounds. Needs a source checkout.
         out: A new folder for the run. Default: the first of `run`, `run-2`, … that does not exist.
-        threads: CPU threads for a hospital. Default: all cores, or 1 if deployed.
+        threads: CPU threads for each hospital. They change the result by rounding, whereas the number of
+            hospitals that work at once does not. Default: 1, and all cores for `baselines` and `personalize`.
 
     Raises:
         InvalidInputError: The data, the task and the other arguments do not fit together, or the rounds
@@ -117,7 +118,6 @@ def simulate(
         )
     if threads is not None and not 1 <= threads <= _MAX_THREADS:
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
-    threads = threads or (1 if deployed else min(_MAX_THREADS, len(os.sched_getaffinity(0))))
     layout = RunLayout(_create_folder(out))
     with ExitStack() as on_error:
         on_error.callback(shutil.rmtree, layout.folder)
@@ -140,7 +140,7 @@ def simulate(
             folders,
             layout,
             cache,
-            threads=threads,
+            threads=threads or 1,
             policy=policy,
             hospital_policies=hospital_policies,
             approval=approval,
@@ -157,7 +157,7 @@ def simulate(
         on_error.pop_all()
     print_status(consortium.describe_consent())
     try:
-        with _start(consortium, malicious, deployed=deployed) as running:
+        with _start(task, consortium, malicious, deployed=deployed) as running:
             for result in running.play():
                 save_round(run, result)
                 print_status(str(run.rounds[-1]))
@@ -166,6 +166,8 @@ def simulate(
             is_trained = result.model.digest != built.spec.initial_adapter_digest
             if validate and is_trained and (validation := running.validate(result.model)):
                 run.add_validation(validation)
+        # These train one model at a time.
+        consortium = replace(consortium, threads=threads or min(_MAX_THREADS, count_cores()))
         if baselines:
             add_baselines(run, consortium, alone)
         if personalize:
@@ -311,7 +313,7 @@ def _require_daily_limits(consortium: Consortium, *, deployed: bool) -> None:
 
 @contextmanager
 def _start(
-    consortium: Consortium, malicious: Collection[str], *, deployed: bool
+    task: Task, consortium: Consortium, malicious: Collection[str], *, deployed: bool
 ) -> Iterator["InProcessConsortium | DeployedConsortium"]:
     backends = dict.fromkeys(malicious, POISONING_BACKEND)
     if deployed:
@@ -321,8 +323,24 @@ def _start(
         with deploy_consortium(consortium, backends) as running:
             yield running
     else:
-        with progress_bars() as update, closing(InProcessConsortium(consortium, backends, update)) as local:
+        workers = _plan_workers(task, consortium)
+        with (
+            progress_bars() as update,
+            closing(InProcessConsortium(consortium, backends, update, workers)) as local,
+        ):
             yield local
+
+
+def _plan_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
+    """Return the workers for a consortium's hospitals, and say how to use any cores that they leave idle."""
+    cost, threads = task.load_kind().estimate_cost(consortium.task.spec), consortium.threads
+    model_bytes = cost.get("weight_bytes", 0) + cost.get("step_cpu_memory_bytes", 0)
+    workers = plan_workers(sum(map(len, consortium.training_folders.values())), threads, int(model_bytes))
+    status = f"{len(workers)} hospital(s) at a time, with {threads} CPU thread(s) each"
+    if "CUDA_VISIBLE_DEVICES" not in workers[0] and (max_threads := count_cores() // len(workers)) > threads:
+        status += f"; --threads {max_threads} would use all cores"
+    print_status(status)
+    return workers
 
 
 def save_round(run: Run, result: RoundResult) -> None:
@@ -363,8 +381,9 @@ def add_hospital_runs(
     for name, network in consortium.networks.items():
         for site in network.training_sites:
             folder = run.folder / HOSPITALS_FOLDER / name / site.name
+            settings = build_site_file(network, site, run.folder).model_copy(
+                update={"threads": consortium.threads}
+            )
             with progress_bars() as update:
-                personalize(
-                    build_site_file(network, site, run.folder), task, folder, update, intervals=intervals
-                )
+                personalize(settings, task, folder, update, intervals=intervals)
             print_status(f"personalized the model at {name}/{site.name}")

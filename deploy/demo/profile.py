@@ -47,7 +47,7 @@ class Profile:
         if (free_gb := measure_free_bytes() / 1e9) < needed_gb:
             raise CommandError(
                 f"this run needs {needed_gb:.1f} GB of memory, but only {free_gb:.1f} GB is free: close "
-                "other programs or add swap, or try a task in one process with `collegium simulate`",
+                "other programs or add swap, or try a task with `collegium simulate`",
                 code="not_enough_memory",
             )
 

@@ -92,7 +92,7 @@ def run_experiment(
         "--out", type=Path, default=Path("var/examples", name), help="replaces an earlier run"
     )
     parser.add_argument("--model-cache", type=Path, default=Path("var/models"), help="folder of base models")
-    parser.add_argument("--threads", type=int, help="CPU threads; default: all cores")
+    parser.add_argument("--threads", type=int, help="CPU threads for each hospital; default: 1")
     options, results = Options(**vars(parser.parse_args())), []
     try:
         _clear_folder(options.out)

@@ -1,15 +1,18 @@
-"""Running inner jobs in the calling process, one site after the other, without NVFlare.
+"""Running inner jobs on this machine, without NVFlare.
 
-The server's and the sites' code is the same as in a deployed network, so the results are the same.
+The server's code runs in the calling process, and by default so does the sites'. Both are the same as in a
+deployed network, so the results are the same.
 """
 
 import logging
 import shutil
-from collections.abc import Callable, Mapping
-from contextlib import closing
+import tempfile
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Literal, TypeVar
+from typing import BinaryIO, Literal, NamedTuple, Protocol, TypeVar
 
 from contracts.adapter.manifest import Buffer
 from contracts.errors import ProtocolError
@@ -21,6 +24,7 @@ from tier_local.files import mmap_copy
 from tier_local.messages import (
     Failure,
     FileReference,
+    Meta,
     Precheck,
     Reply,
     Request,
@@ -52,18 +56,95 @@ _HOSPITALS_FOLDER = ".hospitals"
 _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-OnProgress = Callable[[JobKind, int, int], None]
+OnProgress = Callable[[str, JobKind, int, int], None]
+
+
+class Cancelled(BaseException):
+    """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
+
+
+class SiteResponse(NamedTuple):
+    """A site's message, and the bytes that it has fetched for it."""
+
+    message: Meta
+    fetched_bytes: int
+
+
+@dataclass(frozen=True)
+class SiteCall:
+    """A request to one site, with all that another process needs to serve it.
+
+    Attributes:
+        site: The site's settings.
+        message: The encoded request.
+        folder: Holds the files that the server and the sites publish.
+        deadline_unix_s: The job's deadline.
+    """
+
+    site: SiteFile
+    message: Meta
+    folder: Path
+    deadline_unix_s: float
+
+    def serve(self, cache: SiteCache, on_progress: Callable[[Progress], None]) -> SiteResponse:
+        """Run the site's code. Raises `Cancelled` between two steps if the deadline has passed."""
+
+        def report(progress: Progress) -> None:
+            try:
+                check_deadline(self.deadline_unix_s)
+            except DeadlineExceededError as error:
+                raise Cancelled(str(error)) from None
+            on_progress(progress)
+
+        transport = _FolderTransport(self.folder)
+        message = handle_request(self.site, self.message, transport, cache, report)
+        return SiteResponse(message, transport.fetched_bytes)
+
+
+class SiteHost(Protocol):
+    """The processes in which simulated sites work."""
+
+    def reserve(self, sites: Iterable[SiteFile]) -> AbstractContextManager[None]:
+        """Return a context in which no other job uses these sites' processes."""
+
+    def serve(
+        self, calls: Sequence[SiteCall], on_progress: Callable[[str, Progress], None]
+    ) -> Iterator[SiteResponse]:
+        """Yield the response to each call, in order. `on_progress` also gets the site's name."""
+
+    def close(self) -> None:
+        """Free the model and the tokenized records."""
+
+
+class _ThisProcess:
+    """`SiteHost` whose sites take turns on one loaded model. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._cache = SiteCache()
+
+    def reserve(self, sites: Iterable[SiteFile]) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def serve(
+        self, calls: Sequence[SiteCall], on_progress: Callable[[str, Progress], None]
+    ) -> Iterator[SiteResponse]:
+        return (call.serve(self._cache, partial(on_progress, call.site.site)) for call in calls)
+
+    def close(self) -> None:
+        self._cache.close()
 
 
 class InProcessRunner:
-    """Runner whose sites share one loaded model, also between jobs and networks. Close it to free that.
+    """Runner whose sites keep the model loaded, also between jobs and networks. Close it to free that.
 
     Args:
-        on_progress: Called with the kind of job, and the numbers of finished and of all steps or records.
+        on_progress: Called with the network's name, the kind of job, and the numbers of finished and of all
+            steps or records.
+        host: Where the sites work. Default: in this process, one after the other.
     """
 
-    def __init__(self, on_progress: OnProgress = lambda *_: None) -> None:
-        self._on_progress, self._cache = on_progress, SiteCache()
+    def __init__(self, on_progress: OnProgress = lambda *_: None, host: SiteHost | None = None) -> None:
+        self._on_progress, self._host = on_progress, host or _ThisProcess()
 
     def __call__(
         self, network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
@@ -73,10 +154,10 @@ class InProcessRunner:
         Raises:
             DeadlineExceededError: The deadline passed. It is checked between steps.
         """
-        sites, adapter = _LocalSites(network, job, out, self._cache, self._on_progress), None
+        sites, adapter = _LocalSites(network, job, out, self._host, self._on_progress), None
         try:
             outcome, adapter = sites.run(inputs)
-        except _Cancelled as cancelled:
+        except Cancelled as cancelled:
             raise DeadlineExceededError(str(cancelled)) from None
         except (InnerRoundError, ProtocolError) as error:
             outcome = Outcome.from_error(error)
@@ -89,7 +170,7 @@ class InProcessRunner:
 
     def close(self) -> None:
         """Free the model and the tokenized records."""
-        self._cache.close()
+        self._host.close()
 
 
 def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Site:
@@ -144,10 +225,10 @@ class _LocalSites:
     """The sites of one job. Takes the place of NVFlare's controller, and delivers messages by a call."""
 
     def __init__(
-        self, network: Network, job: Job, out: Path, cache: SiteCache, on_progress: OnProgress
+        self, network: Network, job: Job, out: Path, host: SiteHost, on_progress: OnProgress
     ) -> None:
         self.job, self.work, self.heartbeats = job, out / _WORK_FOLDER, Heartbeats()
-        self._out, self._cache, self._on_progress = out, cache, on_progress
+        self._out, self._host, self._on_progress = out, host, partial(on_progress, network.name)
         self._latest: dict[str, Progress] = {}
         unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
         self._write_progress(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
@@ -160,7 +241,8 @@ class _LocalSites:
         job, result_file = self.job, self.work / RESULT_FILE
         self.work.mkdir(mode=0o700, exist_ok=True)
         try:
-            outcome = run_workflow(job, self._roster, inputs, self._send, result_file)
+            with self._host.reserve(self._files.values()):
+                outcome = run_workflow(job, self._roster, inputs, self._send, result_file)
             adapter = mmap_copy(result_file) if job.kind == "train" and not job.is_dry_run else None
         finally:
             shutil.rmtree(self.work, ignore_errors=True)
@@ -169,38 +251,40 @@ class _LocalSites:
 
     def _send(self, delivery: Delivery[T]) -> dict[str, T | Failure]:
         replies: dict[str, T | Failure] = {}
-        with closing(_LocalTransport()) as transport:
+        with tempfile.TemporaryDirectory(dir=self.work) as folder:
+            transport = _FolderTransport(Path(folder))
             if delivery.precheck is not None:
-                checks = {site: self._call(site, delivery.precheck, transport) for site in delivery.sites}
-                replies = {site: each for site, each in checks.items() if isinstance(each, Failure)}
+                checks = self._call(delivery.sites, delivery.precheck, transport.folder)
+                replies = {site: each for site, each, _ in checks if isinstance(each, Failure)}
             request = delivery.publish(transport, self.job.spec.manifest, self.work)
-            for site in sorted(set(delivery.sites) - replies.keys()):
+            sites = set(delivery.sites) - replies.keys()
+            responses = self._call(sites, request, transport.folder)
+            for _ in sites:
                 failures = sum(isinstance(each, Failure) for each in replies.values())
                 # As in a deployed network, a precheck offers the task to every site.
                 if failures > delivery.spare_sites and not isinstance(request, Precheck):
                     break
-                reply = self._call(site, request, transport)
-                delivery.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
+                site, reply, sent_bytes = next(responses)
                 replies[site] = delivery.receive(ReplyReader(self.job, transport, self.work), reply)
-                delivery.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
+                delivery.meter.add(Traffic(sent_bytes=sent_bytes))
+            delivery.meter.add(Traffic(received_bytes=transport.fetched_bytes))
         return replies
 
-    def _call(self, site: str, request: Request, transport: "_LocalTransport") -> Reply:
-        on_progress = partial(self._update_progress, site)
-        meta = handle_request(self._files[site], encode_request(request), transport, self._cache, on_progress)
-        reply = decode_reply(meta)
-        self.heartbeats.record(decode_heartbeat(site, meta), reply)
-        return reply
+    def _call(
+        self, sites: Collection[str], request: Request, folder: Path
+    ) -> Iterator[tuple[str, Reply, int]]:
+        """Yield the sites in order, with their replies and fetched bytes. None works before it must."""
+        message, deadline_unix_s = encode_request(request), self.job.deadline_unix_s
+        calls = [SiteCall(self._files[site], message, folder, deadline_unix_s) for site in sorted(sites)]
+        for site, response in zip(sorted(sites), self._host.serve(calls, self._update_progress), strict=True):
+            reply = decode_reply(response.message)
+            self.heartbeats.record(decode_heartbeat(site, response.message), reply)
+            yield site, reply, response.fetched_bytes
 
     def _update_progress(self, site: str, progress: Progress) -> None:
-        """Write the job's progress file, or cancel the job at its deadline."""
-        try:
-            check_deadline(self.job.deadline_unix_s)
-        except DeadlineExceededError as error:
-            raise _Cancelled(str(error)) from None
         self._latest[site] = progress
         known = self._latest.values()
-        # The sites take turns. One that has not begun counts as average.
+        # A site that has not begun counts as average.
         total = sum(each.total for each in known) * len(self._files) // len(known)
         done = sum(each.done for each in known)
         self._write_progress(progress.model_copy(update={"done": done, "total": total}))
@@ -211,33 +295,21 @@ class _LocalSites:
         self._on_progress(self.job.kind, progress.done, progress.total)
 
 
-class _Cancelled(BaseException):
-    """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
+@dataclass
+class _FolderTransport:
+    """`FileTransport` between processes that share a folder."""
 
-
-class _LocalTransport:
-    """`FileTransport` within one process."""
-
-    def __init__(self) -> None:
-        self._files: list[BinaryIO] = []
-        self._copied_bytes = 0
+    folder: Path
+    fetched_bytes: int = 0
 
     def publish(self, file: BinaryIO) -> FileReference:
-        self._files.append(file)
-        return FileReference(owner_cell="local", reference=str(len(self._files) - 1))
+        with file, tempfile.NamedTemporaryFile(dir=self.folder, delete=False) as copy:
+            file.seek(0)
+            shutil.copyfileobj(file, copy)
+        return FileReference(owner_cell="local", reference=Path(copy.name).name)
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
-        file = self._files[int(reference.reference)]
-        file.seek(0)
-        shutil.copyfileobj(file, into)
+        with (self.folder / reference.reference).open("rb") as file:
+            shutil.copyfileobj(file, into)
+            self.fetched_bytes += file.tell()
         into.flush()
-        self._copied_bytes += file.tell()
-
-    def pop_copied_bytes(self) -> int:
-        """Return the bytes fetched since the last call."""
-        copied_bytes, self._copied_bytes = self._copied_bytes, 0
-        return copied_bytes
-
-    def close(self) -> None:
-        for file in self._files:
-            file.close()

@@ -1,0 +1,166 @@
+"""Worker processes in which simulated sites work in parallel, each on its own cores or GPU.
+
+A site keeps its worker, which holds its state between requests. A job reserves its sites' workers until it
+ends, so a worker serves what a single process would, without the other workers' sites. No result therefore
+depends on the number of workers.
+
+Workers run this module. Unlike those of `multiprocessing`, they never import the caller's script.
+"""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from multiprocessing.connection import Connection, wait
+from pathlib import Path
+
+from collegium.system.garbage_collection import reduce_full_collections
+from collegium.system.processes import die_with_parent, kill_group
+from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
+from tier_local.report import Progress
+from tier_local.runners.in_process import Cancelled, SiteCall, SiteResponse
+from tier_local.site.cache import SiteCache
+from tier_local.site.policy.resources import measure_free_bytes
+from tier_local.site.settings import SiteFile
+
+_PROCESS_BYTES = 2 << 30
+"""A worker's memory beside its model and a step: libraries, records and cached activations."""
+_EXIT_TIMEOUT_S = 10.0
+_VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
+
+
+def count_cores() -> int:
+    """Count the cores that this process may use. As for `nproc`, `OMP_NUM_THREADS` can lower the number."""
+    cores, limit = len(os.sched_getaffinity(0)), os.environ.get("OMP_NUM_THREADS", "")
+    return min(cores, int(limit) or cores) if limit.isdecimal() else cores
+
+
+def plan_workers(sites: int, threads: int, model_bytes: int) -> list[dict[str, str]]:
+    """Return the environment variables of each worker that this machine has room for, and at least one's.
+
+    Args:
+        sites: The number of sites, beyond which workers would be idle.
+        threads: The CPU threads of one worker.
+        model_bytes: The memory that the model and a training step take on a CPU.
+    """
+    import torch
+
+    count, variables = min(sites, count_cores() // threads), {"OMP_NUM_THREADS": str(threads)}
+    if gpus := torch.cuda.device_count():
+        names = os.environ[_VISIBLE_GPUS].split(",") if _VISIBLE_GPUS in os.environ else range(gpus)
+        return [variables | {_VISIBLE_GPUS: str(name)} for name in names[: max(1, min(count, gpus))]]
+    return [variables] * max(1, min(count, measure_free_bytes() // (_PROCESS_BYTES + model_bytes)))
+
+
+class SitePool:
+    """`SiteHost` with worker processes, each of which loads the model. Thread-safe.
+
+    The workers end when the pool is closed, or with the thread that created it.
+
+    Args:
+        workers: Each worker's additional environment variables.
+    """
+
+    def __init__(self, workers: Sequence[Mapping[str, str]]) -> None:
+        self._workers = [_Worker(each) for each in workers]
+        self._assigned: dict[Path, _Worker] = {}
+        self._assignment_lock = threading.Lock()
+
+    @contextmanager
+    def reserve(self, sites: Iterable[SiteFile]) -> Iterator[None]:
+        """Wait until no other job uses these sites' workers, and keep others out during the block."""
+        with self._assignment_lock:
+            needed = {self._select_worker(site) for site in sites}
+        with ExitStack() as locks:
+            # In a fixed order, so that no two jobs wait for each other.
+            for worker in filter(needed.__contains__, self._workers):
+                locks.enter_context(worker.lock)
+            yield
+
+    def serve(
+        self, calls: Sequence[SiteCall], on_progress: Callable[[str, Progress], None]
+    ) -> Iterator[SiteResponse]:
+        """Have reserved sites work at the same time, and yield their responses once all have finished.
+
+        Raises:
+            JobFailedError: A worker has died.
+            Cancelled: The deadline passed.
+        """
+        queues, results = defaultdict[Connection, list[SiteCall]](list), dict[str, SiteResponse | Cancelled]()
+        for call in calls:
+            queues[self._select_worker(call.site).connection].append(call)
+        for connection, queue in queues.items():
+            # A dead worker is reported below.
+            with suppress(ConnectionError):
+                connection.send(queue)
+        while busy := [connection for connection, queue in queues.items() if queue]:
+            ready = wait(busy)
+            for connection in filter(ready.__contains__, busy):
+                site = queues[connection][0].site.site
+                try:
+                    message = connection.recv()
+                except (EOFError, OSError):
+                    raise JobFailedError(f"site {site}: {PROCESS_KILLED_MESSAGE}") from None
+                if isinstance(message, Progress):
+                    on_progress(site, message)
+                else:
+                    results[site] = message
+                    del queues[connection][0]
+        for call in calls:
+            if isinstance(result := results[call.site.site], Cancelled):
+                raise result
+            yield result
+
+    def close(self) -> None:
+        """End the workers, which makes running jobs fail. Idempotent."""
+        for worker in self._workers:
+            worker.process.terminate()
+        for worker in self._workers:
+            try:
+                worker.process.wait(_EXIT_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                kill_group(worker.process)
+
+    def _select_worker(self, site: SiteFile) -> "_Worker":
+        next_worker = self._workers[len(self._assigned) % len(self._workers)]
+        return self._assigned.setdefault(site.state_folder, next_worker)
+
+
+class _Worker:
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self.process = subprocess.Popen(
+                [sys.executable, "-P", "-m", __name__, str(os.getpid()), str(theirs.fileno())],
+                env={**os.environ, **variables},
+                pass_fds=[theirs.fileno()],
+                stdin=subprocess.DEVNULL,
+                # Ctrl-C then reaches only the caller, which closes the pool.
+                start_new_session=True,
+            )
+        self.connection, self.lock = Connection(ours.detach()), threading.Lock()
+
+
+def _run_worker(parent_pid: int, descriptor: int) -> None:
+    # By an exception, so that the cache deletes the copies of the records that plugins' trainers have.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    die_with_parent(parent_pid)
+    reduce_full_collections()
+    os.set_inheritable(descriptor, False)
+    connection = Connection(descriptor)
+    with closing(SiteCache()) as cache, suppress(EOFError, ConnectionError):
+        while True:
+            for call in connection.recv():
+                try:
+                    connection.send(call.serve(cache, connection.send))
+                except Cancelled as cancelled:
+                    connection.send(cancelled)
+
+
+if __name__ == "__main__":
+    _run_worker(*map(int, sys.argv[1:]))
