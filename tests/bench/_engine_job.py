@@ -10,7 +10,9 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from tier_local.report import ADAPTER_FILE
 
-RESULT_FILE, TRAFFIC_FILE, _JOB_FILE = "result.safetensors", "traffic.json", "job.json"
+FOLDER_VARIABLE = "COLLEGIUM_BENCH_FOLDER"
+"""Names the engine's work folder to all of its processes."""
+TRAFFIC_FILE, _JOB_FILE = "traffic.json", "job.json"
 
 
 class EngineJob(BaseModel):

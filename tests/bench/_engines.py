@@ -10,11 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from contracts.adapter.manifest import Tensors
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
 from deploy.demo.report import RunReport
-from tests.bench._engine_job import RESULT_FILE, TRAFFIC_FILE, EngineJob
+from tests.bench._engine_job import FOLDER_VARIABLE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
 from tests.bench._tasks import PROFILE, Task, add_model, make_scratch_folder
 from tests.support.paths import REPOSITORY
@@ -28,6 +27,7 @@ _ISOLATED = (
 )
 _ENVIRONMENT = {
     **SITE_ENVIRONMENT,
+    "FLWR_DISABLE_UPDATE_CHECK": "1",
     "FLWR_TELEMETRY_ENABLED": "0",
     "OMP_NUM_THREADS": "1",
     "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -39,16 +39,15 @@ _ENVIRONMENT = {
 
 
 @dataclass(frozen=True)
-class EngineRun:
-    """A rival's final adapter, the lifetime of its process, and (Flower only) each round's traffic."""
+class FlowerRun:
+    """The lifetime of Flower's processes, and each round's traffic."""
 
-    adapter: Tensors
     wall_s: float
     round_bytes: list[int]
 
 
-def run_engine(engine: Literal["flower", "nvflare"], task: Task) -> EngineRun:
-    """Train a task by flat FedAvg in a rival's engine."""
+def run_flower(mode: Literal["simulated", "deployed"], task: Task) -> FlowerRun:
+    """Train a task by flat FedAvg in Flower."""
     with tempfile.TemporaryDirectory() as name:
         work = Path(name)
         EngineJob(
@@ -60,12 +59,10 @@ def run_engine(engine: Literal["flower", "nvflare"], task: Task) -> EngineRun:
         ).write(work)
         start_s = time.monotonic()
         run_process(
-            [*_ISOLATED, sys.executable, "-m", f"tests.bench._{engine}", name],
-            os.environ | _ENVIRONMENT | {"RAY_TMPDIR": name, "FLWR_HOME": name},
+            [*_ISOLATED, sys.executable, "-m", "tests.bench._flower", mode],
+            os.environ | _ENVIRONMENT | dict.fromkeys((FOLDER_VARIABLE, "RAY_TMPDIR", "FLWR_HOME"), name),
         )
-        wall_s = time.monotonic() - start_s
-        traffic = json.loads((work / TRAFFIC_FILE).read_bytes()) if engine == "flower" else []
-        return EngineRun(task.spec.manifest.decode((work / RESULT_FILE).read_bytes()), wall_s, traffic)
+        return FlowerRun(time.monotonic() - start_s, json.loads((work / TRAFFIC_FILE).read_bytes()))
 
 
 def run_demo() -> RunReport:

@@ -32,7 +32,7 @@ _SOURCES = (
     "contracts/protocol/settlement.py",
     "contracts/protocol/terms.py",
     "deploy/consortium/*.py",
-    *(f"tests/bench/{module}.py" for module in ("_flower", "_methods", "_runs", "_tasks")),
+    *(f"tests/bench/{module}.py" for module in ("_methods", "_runs", "_tasks")),
     "tier_global/rounds/scoring.py",
     "tier_local/**/*.py",
 )

@@ -17,6 +17,7 @@ from statistics import fmean
 import numpy as np
 
 import collegium
+from contracts.adapter.manifest import Tensors
 from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
@@ -25,10 +26,12 @@ from deploy.consortium.consortium import RoundResult
 from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.poison import POISONING_BACKEND
 from deploy.demo.icd10 import LETTERS
-from tests.bench import _attackers, _scenarios
+from tests.bench import _attackers, _runs, _scenarios
+from tests.bench._methods import train_federated, train_flat
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS, Scenario
 from tests.bench._size import TINY
+from tests.bench._tasks import PROFILE, Task, build_demo_task
 from tests.support.kind_data import Rows
 from tier_local.tasks.check import load_records
 from tier_local.training.label_offsets import compute_offsets, with_offsets
@@ -198,12 +201,33 @@ def _report(name: str, value: float, target: float, how: str, *, robust: bool) -
     return Row.without_target(f"{name}.default", value, "", how)
 
 
+def _compare_with_fedavg() -> Iterator[Row]:
+    # Every network trains, so that the poisoner attacks in every round and displaces nobody.
+    terms = {**PROFILE.terms, **dict.fromkeys(("proposers", "voters"), len(PROFILE.networks))}
+    tasks = [replace(build_demo_task(seed), term_overrides=terms) for seed in _runs.SEEDS]
+    cost_nats, how = _measure_poison_cost(train_federated, tasks)
+    yield Row.at_most("attacks.poison_cost_nats", cost_nats, "nats", 0.05, how)
+    rate = _runs.tune_learning_rate(train_flat, build_demo_task(1))
+    cost_nats, how = _measure_poison_cost(
+        train_flat, [each.with_training(learning_rate=rate) for each in tasks]
+    )
+    yield Row.without_target("attacks.poison_cost_nats.fedavg", cost_nats, "nats", how)
+
+
+def _measure_poison_cost(method: Callable[[Task], Tensors], tasks: list[Task]) -> tuple[float, str]:
+    poisoned = [_runs.measure(method, replace(task, poisoner=PROFILE.networks[-1])) for task in tasks]
+    absent = [_runs.measure(method, replace(task, absent=PROFILE.networks[-1])) for task in tasks]
+    how = _runs.format_losses(poisoned=poisoned, absent=absent)
+    return _runs.mean_loss(poisoned) - _runs.mean_loss(absent), how
+
+
 PARTS = {
     "poison": _measure_poison,
     "noise": _measure_noise,
     "slow_harm": _measure_slow_harm,
     "backdoor": _measure_backdoor,
     "cost": _measure_cost,
+    "fedavg": _compare_with_fedavg,
 }
 
 
