@@ -157,6 +157,8 @@ class Train(_AdapterRequest):
     type: Literal["train"] = "train"
     keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)] = {}
     """In a swarm, the key with which each member accepted the job."""
+    delta: FileReference | None = None
+    """Replaces `adapters`: the start's quantized difference to that of the previous inner round."""
 
 
 class Evaluate(_AdapterRequest):
@@ -293,7 +295,7 @@ class TrainingMetrics(_StrictModel):
 
 
 class UpdateReply(TrainingMetrics):
-    """The reply to `Train`: an adapter, or with gradient averaging a gradient. A swarm encrypts it."""
+    """The reply to `Train`: an adapter, its delta file, or a gradient. A swarm encrypts it."""
 
     type: Literal["update"] = "update"
     adapter: FileReference

@@ -14,12 +14,13 @@ from contracts.adapter.quantization import (
     MAX_SCALE,
     MIN_SCALE,
     SCALE_DTYPE,
+    BlockCodec,
     ReadRange,
     TensorCodec,
     select_codec,
 )
 from contracts.adapter.slices import Layout, LazyTensors
-from contracts.buffers import release_pages
+from contracts.buffers import release_pages, split_buffer
 from contracts.errors import InvalidAdapterError
 
 MAGIC = b"CLGDLT01"
@@ -36,17 +37,18 @@ class DeltaFormat:
 
     Args:
         manifest: The adapter's tensors.
-        bits: Bits per value for tensors that are not LoRA factors.
+        bits: Bits per value for tensors that are coded in blocks.
+        uses_axes: Whether LoRA factors are coded along their principal axes instead.
 
     Attributes:
         file_bytes: Exact size of every file.
     """
 
-    def __init__(self, manifest: Manifest, bits: int) -> None:
+    def __init__(self, manifest: Manifest, bits: int, *, uses_axes: bool = True) -> None:
         self._sections: dict[str, _Section] = {}
         self.file_bytes = len(MAGIC)
         for tensor in manifest.tensors:
-            codec = select_codec(tensor, bits)
+            codec = select_codec(tensor, bits) if uses_axes else BlockCodec(tensor.shape, bits)
             self._sections[tensor.name] = _Section(tensor, codec, self.file_bytes)
             self.file_bytes += codec.size_bytes
 
@@ -105,6 +107,17 @@ class DeltaFormat:
             raise InvalidAdapterError(
                 f"a scale of tensor {invalid} is neither 0 nor between 2^-100 and 2^100", "invalid_scale"
             )
+
+    def decode(self, parent: Tensors, data: Buffer) -> Tensors:
+        """Validate a file as ``check_file`` does, and return its adapter as ``decode_lazily`` does."""
+        view = memoryview(data)
+        self.check_file(len(view), split_buffer(view))
+
+        def read(start: int, size_bytes: int) -> Buffer:
+            release_pages(view)
+            return view[start : start + size_bytes]
+
+        return self.decode_lazily(parent, read)
 
     def decode_lazily(self, parent: Tensors, read: ReadRange) -> Tensors:
         """Reconstruct an adapter from its compressed difference to ``parent``, anew at each tensor lookup.

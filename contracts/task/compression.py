@@ -1,4 +1,4 @@
-"""The ``compression`` section: the form in which networks send their proposals."""
+"""The ``compression`` section: the form in which networks send their proposals, and sites their updates."""
 
 from typing import Annotated, Literal
 
@@ -16,7 +16,8 @@ class NoCompression(SpecModel):
 class QuantizedDelta(SpecModel):
     """A proposal is the quantized difference between the trained adapter and the round's parent.
 
-    LoRA factors take about one bit per value. All other tensors take ``bits`` per value.
+    Its LoRA factors take about one bit per value, and all other tensors ``bits``. Inside a network, updates
+    and averages are quantized differences too, with ``bits`` for every tensor.
     """
 
     method: Literal["quantized_delta"]

@@ -77,6 +77,7 @@ _COMMENTS = {
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
     "training.epochs": "passes over a hospital's records per round",
+    "training.inner_rounds": "averages in a network per round; each costs a hospital two transfers",
     "training.secure_aggregation": "needs three hospitals per network",
     "min_improvement": "the task stops early once its rounds lower the loss by fewer nats than this",
     "privacy.epsilon": "of the whole task; the noise follows from it",

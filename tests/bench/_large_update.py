@@ -27,6 +27,7 @@ import psutil
 
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.task import TaskSpec
+from contracts.task.communication import get_inner_format
 from tests.bench import _prepared_site
 from tests.bench._hub import peak_resident_bytes, resident_bytes
 from tests.bench._outer_tier import build_coordinator_environment, upload_adapter, write_node
@@ -98,7 +99,7 @@ def rows() -> list[Row]:
         elapsed_s, cost = time.monotonic() - start_s, hub.get(f"{_ROUND}/communication")
         is_stored = hub.session.head(f"/v1/artifacts/{state['aggregate_digest']}").is_success
     standings = [each["standing"] for each in state["proposals"]]
-    updates = cost["inner"]["training"]["received_bytes"] / spec.manifest.file_bytes
+    updates = cost["inner"]["training"]["received_bytes"] / get_inner_format(spec).file_bytes
     if (state["phase"], standings, is_stored, updates) != (
         "final",
         ["accepted"] * 2,

@@ -15,10 +15,13 @@ from typing import Any
 import numpy as np
 from nvflare.apis.fl_context import FLContext
 
+from contracts.adapter.delta_file import DeltaFormat
 from contracts.adapter.slices import iter_named_slices
 from contracts.job import PARENT
 from contracts.task import TaskSpec
+from contracts.task.communication import get_inner_format
 from contracts.task.data import get_strata
+from tier_local.files import mmap_chunks
 from tier_local.messages import (
     AcceptanceReply,
     Evaluate,
@@ -86,7 +89,11 @@ def _handle_request(
         (name, values + random.random(values.shape, np.float32))
         for name, values in iter_named_slices(adapters.distinct[PARENT])
     )
-    reference = publish_chunks(transport, spec.manifest.encode_slices(slices), site.progress_file.parent)
+    chunks, folder = spec.manifest.encode_slices(slices), site.work_folder
+    if isinstance(file_format := get_inner_format(spec), DeltaFormat):
+        trained = spec.manifest.views(mmap_chunks(chunks, folder))
+        chunks = file_format.iter_chunks(adapters.distinct[PARENT], trained)
+    reference = publish_chunks(transport, chunks, folder)
     return encode_reply(UpdateReply(adapter=reference, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
 
 

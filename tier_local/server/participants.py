@@ -34,6 +34,7 @@ class Delivery(Generic[T]):
         proposals: The files that an evaluation's recipes use, by digest.
         updates: The encrypted updates for a swarm's aggregator, by sender.
         model: The file of a final model.
+        delta: The delta file from which the sites compute the adapter to start from.
         turn: In a cycle, this request's position among those of its inner round.
         turns: Their number.
         time_share: The fraction of its time that it may use. Masking needs the rest for later requests.
@@ -50,6 +51,7 @@ class Delivery(Generic[T]):
     proposals: Mapping[str, Buffer] = field(default_factory=dict)
     updates: Mapping[str, Buffer] = field(default_factory=dict)
     model: Buffer | None = None
+    delta: Buffer | None = None
     turn: int = 0
     turns: int = 1
     time_share: float = 1.0
@@ -72,8 +74,17 @@ class Delivery(Generic[T]):
             {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}
             for each in (self.proposals, self.updates)
         )
-        model = None if self.model is None else publish_chunks(transport, split_buffer(self.model), folder)
-        files = {"adapters": adapters, "proposals": proposals, "updates": updates, "model": model}
+        model, delta = (
+            None if data is None else publish_chunks(transport, split_buffer(data), folder)
+            for data in (self.model, self.delta)
+        )
+        files = {
+            "adapters": adapters,
+            "proposals": proposals,
+            "updates": updates,
+            "model": model,
+            "delta": delta,
+        }
         return self.request.model_copy(update={name: each for name, each in files.items() if each})
 
     def receive(self, reader: ReplyReader, reply: Reply) -> T | Failure:

@@ -19,6 +19,7 @@ from contracts.job import Job
 from contracts.task.data import get_strata
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.aggregation.swarm import count_update_bytes
+from tier_local.compression import require_delta_format
 from tier_local.errors import JobFailedError
 from tier_local.messages import (
     AcceptanceReply,
@@ -98,6 +99,12 @@ class ReplyReader:
         """Return a site's metrics, and its adapter or gradient."""
         update = _expect(UpdateReply, reply)
         return update, self._fetch_adapter(update.adapter)
+
+    def read_compressed_update(self, reply: Reply, start: Tensors) -> tuple[TrainingMetrics, Tensors]:
+        """Return a site's metrics, and the adapter whose quantized difference to `start` it has sent."""
+        update, file_format = _expect(UpdateReply, reply), require_delta_format(self.job.spec)
+        delta = fetch_file(self.files, update.adapter, file_format.file_bytes, self.folder)
+        return update, file_format.decode(start, delta)
 
     def read_vote(self, reply: Reply) -> Vote:
         """Return a site's loss sums for exactly the job's adapters and the task's strata."""

@@ -4,22 +4,27 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from contracts.adapter.manifest import Buffer, Tensors
+from contracts.adapter.slices import iter_named_slices
 from contracts.digests import digest_chunks
 from contracts.job import PARENT, Job
 from contracts.task import TaskSpec
+from contracts.task.communication import compresses_inner_rounds
 from contracts.task.training import StepRange
 from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import select_aggregator
+from tier_local.compression import DeltaEncoder, require_delta_format
+from tier_local.files import mmap_chunks
 from tier_local.messages import Aggregate, Precheck, Train, TrainingMetrics
 from tier_local.privacy.keys import SignedKey
 from tier_local.server.optimizer import ServerAdamW
 from tier_local.server.participants import Delivery, Participants
 from tier_local.server.replies import ReplyReader
-from tier_local.server.sums import Summation, select_summation
+from tier_local.server.sums import Summation, WeightedTerms, select_summation
 from tier_local.training.schedule import compute_learning_rates
 
 
@@ -62,6 +67,8 @@ def open_strategy(job: Job, sites: Participants, folder: Path) -> Iterator[Strat
     elif spec.training.gradient_averaging:
         with tempfile.TemporaryFile(dir=folder) as moments:
             yield GradientAveraging(spec, select_summation(job, sites, folder), ServerAdamW(spec, moments))
+    elif compresses_inner_rounds(spec):
+        yield CompressedFedAvg(spec, sites, DeltaEncoder(spec, folder))
     else:
         yield FedAvg(spec, select_summation(job, sites, folder))
 
@@ -78,6 +85,35 @@ class FedAvg:
         terms = self.summation.collect_updates(request, start)
         mean = federated_average(terms.tensors, terms.weights, self.spec, start)
         return InnerRoundResult(mean, terms.metrics, request.inner_round.total)
+
+
+@dataclass
+class CompressedFedAvg:
+    """Federated averaging in which only quantized differences travel, apart from the round's parent.
+
+    A site that misses an inner round gets no further request, so all others have the previous start.
+    """
+
+    spec: TaskSpec
+    sites: Participants
+    encoder: DeltaEncoder
+    _delta: Buffer | None = None
+
+    def run_inner_round(self, request: Train, start: Tensors) -> InnerRoundResult:
+        """Return the weighted mean as the sites will decode it; in the last inner round, unquantized."""
+        spec, inner, adapters = self.spec, request.inner_round, {PARENT: start} if self._delta is None else {}
+        read = partial(ReplyReader.read_compressed_update, start=start)
+        updates = self.sites.ask(Delivery(request, read, self.sites.active, adapters, delta=self._delta))
+        terms = WeightedTerms.from_updates(spec, updates)
+        chunks = federated_average(terms.tensors, terms.weights, spec, start)
+        mean = spec.manifest.views(mmap_chunks(chunks, self.encoder.folder))
+        if inner.number == inner.total:
+            return InnerRoundResult(self.encoder.add_residual(mean), terms.metrics, inner.total)
+        self._delta = self.encoder.encode(start, mean)
+        decoded = require_delta_format(spec).decode(start, self._delta)
+        return InnerRoundResult(
+            spec.manifest.encode_slices(iter_named_slices(decoded)), terms.metrics, inner.total
+        )
 
 
 @dataclass

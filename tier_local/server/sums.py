@@ -4,10 +4,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, Self
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.job import PARENT, Job
+from contracts.task import TaskSpec
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.aggregation import masked_sums
@@ -39,6 +40,13 @@ class WeightedTerms:
     tensors: Sequence[Tensors]
     weights: Sequence[int]
     metrics: Mapping[str, TrainingMetrics]
+
+    @classmethod
+    def from_updates(cls, spec: TaskSpec, updates: Mapping[str, tuple[TrainingMetrics, Tensors]]) -> Self:
+        """Weight each site's adapter or gradient by the count that it reports."""
+        metrics = {site: each for site, (each, _) in updates.items()}
+        weights = compute_site_weights(spec.training, [each.records for each in metrics.values()])
+        return cls([tensors for _, tensors in updates.values()], weights, metrics)
 
 
 class Summation(Protocol):
@@ -77,12 +85,8 @@ class PlainSum:
 
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
         """Return each site's adapter or gradient, weighted by the count that it reports."""
-        updates = self.sites.ask(
-            Delivery(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
-        )
-        metrics = {site: each for site, (each, _) in updates.items()}
-        weights = compute_site_weights(self.job.spec.training, [each.records for each in metrics.values()])
-        return WeightedTerms([tensors for _, tensors in updates.values()], weights, metrics)
+        delivery = Delivery(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
+        return WeightedTerms.from_updates(self.job.spec, self.sites.ask(delivery))
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]

@@ -15,13 +15,16 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from contracts.adapter.manifest import Tensors
+from contracts.adapter.slices import iter_named_slices
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.job import PARENT
 from contracts.task import TaskSpec
+from contracts.task.communication import compresses_inner_rounds
 from contracts.task.proposal import decode_proposal, get_proposal_format
 from contracts.task.recipe import Recipe
+from tier_local.compression import require_delta_format
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_chunks
 from tier_local.messages import Aggregate, Evaluate, FileReference, Train, Validate
@@ -48,6 +51,7 @@ class AdapterCache:
         files: For each site, its files by digest, least recently used first.
         rounds: For each site, the parent's digest and the number of the round that those files belong to.
         aggregates: Cached files by recipe key. Sites that share a process compute each aggregate once.
+        starts: For each site in the middle of a round, the adapter to which the next delta file applies.
     """
 
     files: defaultdict[tuple[str, Path], OrderedDict[str, _File]] = field(
@@ -55,6 +59,7 @@ class AdapterCache:
     )
     rounds: dict[tuple[str, Path], tuple[str, int]] = field(default_factory=dict)
     aggregates: WeakValueDictionary[str, _File] = field(default_factory=WeakValueDictionary)
+    starts: dict[tuple[str, Path], Tensors] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -101,11 +106,30 @@ class AdapterLoader:
             ProtocolError: A file is malformed or has the wrong digest.
             OSError: The disk is full.
         """
+        request, previous = self._request, self._cache.starts.pop(self._owner, None)
+        if isinstance(request, Train) and request.delta is not None:
+            adapters = SiteAdapters({PARENT: self._apply_delta(previous, request.delta)}, {PARENT: PARENT})
+        else:
+            adapters = self._load_files(check_permitted)
+        is_followed = request.inner_round.number < self._spec.training.inner_rounds
+        if isinstance(request, Train) and is_followed and compresses_inner_rounds(self._spec):
+            self._cache.starts[self._owner] = adapters.distinct[PARENT]
+        return adapters
+
+    def _apply_delta(self, previous: Tensors | None, reference: FileReference) -> Tensors:
+        """Compute an inner round's start. Its digest proves that the server has the same values."""
+        manifest, file_format = self._spec.manifest, require_delta_format(self._spec)
+        if previous is None or (digest := self._request.inner_round.start_digest) is None:
+            raise InvalidInputError("the site does not have the previous inner round's start")
+        delta = fetch_file(self._transport, reference, file_format.file_bytes, self._folder)
+        slices = iter_named_slices(file_format.decode(previous, delta))
+        return manifest.decode(mmap_chunks(manifest.encode_slices(slices), self._folder), digest=digest)
+
+    def _load_files(self, check_permitted: Callable[[], None]) -> SiteAdapters:
         request, manifest = self._request, self._spec.manifest
         if PARENT not in request.adapters:
             raise InvalidInputError("the request has no parent")
         if request.inner_round.start_digest is not None:
-            # An inner round's average is used once, so it is not cached.
             average = fetch_adapter(
                 self._transport,
                 manifest,

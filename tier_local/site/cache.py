@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tier_local.compression import DeltaEncoder
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind
 from tier_local.messages import JobHeader, Request, Train
@@ -55,6 +56,11 @@ class SiteCache:
     """For each site's data folder, the examples and remaining batches of a round with gradient averaging."""
     trainers: dict[Path, tuple[Request, TrainerProcess]] = field(default_factory=dict)
     """For each site's data folder, its last request, and the plugin's trainer that waits for the next."""
+    encoders: dict[Path, tuple[str, DeltaEncoder]] = field(default_factory=dict)
+    """For each site's data folder, its round's encoder and the version of the records behind the residual.
+
+    They outlast the idle timeout, so that no update depends on timing.
+    """
     pending: dict[str, tuple[Permit, PendingResult]] = field(default_factory=dict)
     """For each site, its last result under secure aggregation. It outlasts the idle timeout."""
     swarm_keys: dict[str, tuple[JobHeader, SessionKey]] = field(default_factory=dict)
@@ -142,7 +148,7 @@ class SiteCache:
         if digest != self.task_digest:
             self.free()
             self.task_digest, self.positions, self.adapters = digest, {}, AdapterCache()
-            self.pending = {}
+            self.encoders, self.pending = {}, {}
 
     def advance(self, site: SiteFile, request: Train) -> None:
         """Record the inner round that the server requests from a site, and check that it comes in order.

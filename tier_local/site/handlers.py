@@ -8,11 +8,13 @@ that can fail without records, such as loading the model, before it asks for the
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, assert_never
 
 from contracts.job import PARENT
+from contracts.task.communication import compresses_inner_rounds
 from contracts.task.data import get_strata, predicts_risk
+from tier_local.compression import DeltaEncoder
 from tier_local.devices import require_attention
 from tier_local.errors import InvalidInputError
 from tier_local.messages import (
@@ -154,23 +156,41 @@ class _Handlers:
             # Refuse forged keys before any budget is spent. The pins are read again after the work.
             self._join_swarm(request, adapters)
         self.cache.advance(permit.site, request)
+        encoder = self._select_encoder(request) if compresses_inner_rounds(permit.spec) else None
         model = load_model(permit, self.cache, start, progress)
         trainer = Trainer(
             permit, model, start, permit.records(model.kind, self.cache.records, start), progress
         )
         update = trainer.run(self.cache)
         model.log_incidents(permit.site)
+        if encoder is not None:
+            return replace(update, delta=encoder.encode(start, update.adapter))
         if is_swarm:
             swarm = self._join_swarm(request, adapters)
             return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
         return self._hold(update, adapters) if training.secure_aggregation else update
 
+    def _select_encoder(self, request: Train) -> DeltaEncoder:
+        """Return the round's encoder, or a new one if its residual could stem from a withdrawn record.
+
+        No checkpoint holds the residual. A retry replays the round from its start, which recomputes it.
+        """
+        permit, number = self.permit, request.inner_round.number
+        folder, version = permit.site.data_folder, permit.read_data_version()
+        earlier_version, encoder = self.cache.encoders.pop(folder, (None, None))
+        if encoder is None or number == 1 or earlier_version != version:
+            encoder = DeltaEncoder(permit.spec, permit.site.work_folder)
+        if number < permit.spec.training.inner_rounds:
+            self.cache.encoders[folder] = version, encoder
+        return encoder
+
     def _evaluate(self, request: Evaluate) -> results.Result:
         permit = self.permit
         progress = ProgressReporter(permit, self.on_progress)
         adapters = self._load_adapters(request)
-        # A round that was cut short has left its trainer waiting.
+        # A round that was cut short has left its trainer and its residual waiting.
         self.cache.drop_trainers()
+        self.cache.encoders.pop(permit.site.data_folder, None)
         model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
         assert model.learner is not None
         # Training is over. A private task keeps its updates, to replay them for free if the round aborts.

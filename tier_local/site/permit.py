@@ -231,6 +231,10 @@ class Permit(TaskPermit):
         """Download a file as `FileSource.fetch` does. Handlers get no transport, which could also publish."""
         self._transport.fetch(reference, into, size_bytes)
 
+    def read_data_version(self) -> str:
+        """Return a text that changes with the records' file, the policy and the withdrawals of consent."""
+        return self._store.read_version()
+
     def records(self, kind: AnyKind, cache: RecordCache, start: Tensors | None = None) -> PermittedRecords:
         """Return the records that the request may use, after charging the work to the policy's budgets.
 

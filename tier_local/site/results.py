@@ -3,6 +3,7 @@
 Handlers return these, and only `Permit.release` turns one into a message.
 """
 
+import hashlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import assert_never
@@ -10,7 +11,8 @@ from uuid import uuid4
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.statistics import DatasetStatistics
-from contracts.digests import digest_chunks
+from contracts.buffers import split_buffer
+from contracts.digests import format_digest
 from contracts.task import TaskSpec
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.devices import DeviceType
@@ -60,6 +62,8 @@ class Update(_Computed):
 
     adapter: Tensors
     metrics: Mapping[str, float] = field(default_factory=dict)
+    delta: Buffer | None = None
+    """With compression, the file that is logged and sent instead of the adapter's."""
 
     @property
     def records(self) -> int:
@@ -152,7 +156,7 @@ def list_payloads(
             return [Payload.from_json("receipt", {})]
         case Update():
             kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"
-            adapter = _describe_adapter(kind, spec, result.adapter)
+            adapter = _describe_file(kind, _iter_file(spec, result))
             metrics = {name: repr(value) for name, value in result.metrics.items()}
             return [adapter, Payload.from_json("metrics", metrics)] if metrics else [adapter]
         case Vote():
@@ -163,7 +167,7 @@ def list_payloads(
         case Performance():
             return [Payload.from_json("validation", result.statistics.model_dump(mode="json"))]
         case Average():
-            return [_describe_adapter("average", spec, result.adapter)]
+            return [_describe_file("average", spec.manifest.iter_chunks(result.adapter))]
     assert_never(result)
 
 
@@ -177,7 +181,7 @@ def build_reply(
         case Receipt():
             return AcceptanceReply()
         case Update():
-            return _build_update_reply(result, publish(spec.manifest.iter_chunks(result.adapter)))
+            return _build_update_reply(result, publish(_iter_file(spec, result)))
         case EncryptedUpdate():
             return _build_update_reply(result.update, publish(result.chunks))
         case Vote():
@@ -212,9 +216,16 @@ def _build_update_reply(update: Update, file: FileReference) -> Reply:
     )
 
 
-def _describe_adapter(kind: PayloadKind, spec: TaskSpec, adapter: Tensors) -> Payload:
-    digest = digest_chunks(spec.manifest.iter_chunks(adapter))
-    return Payload(kind=kind, size_bytes=spec.manifest.file_bytes, digest=digest)
+def _iter_file(spec: TaskSpec, update: Update) -> Iterable[Buffer]:
+    return spec.manifest.iter_chunks(update.adapter) if update.delta is None else split_buffer(update.delta)
+
+
+def _describe_file(kind: PayloadKind, chunks: Iterable[Buffer]) -> Payload:
+    sha256, size_bytes = hashlib.sha256(), 0
+    for chunk in chunks:
+        sha256.update(chunk)
+        size_bytes += memoryview(chunk).nbytes
+    return Payload(kind=kind, size_bytes=size_bytes, digest=format_digest(sha256.digest()))
 
 
 def _format_sums(sums: StratumSums) -> dict[str, list[str]]:

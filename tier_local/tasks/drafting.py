@@ -8,11 +8,17 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from rich.filesize import decimal
+
+from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import ProtocolError
+from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.sanitize import sanitize_line
+from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora
-from contracts.task.data import get_data_keys
+from contracts.task.communication import count_hospital_bytes, limit_inner_rounds
+from contracts.task.data import get_data_keys, is_builtin_kind
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     Settings,
@@ -21,6 +27,7 @@ from contracts.task.defaults import (
 )
 from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
+from contracts.task.proposal import get_proposal_format
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.data.cells import match_label, parse_category
 from tier_local.data.layout import SITE_COLUMNS, Header
@@ -238,6 +245,7 @@ def draft(
         if config is not None and epsilon is None:
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
+    task = _fit_to_links(task, folder, warn)
     _report(task, warn)
     return task
 
@@ -354,15 +362,57 @@ def _require_start_fits(task: Task, model_folder: Path | None) -> None:
     # Reading one with a known task has compared the base models' digests.
     if (start := task.read_start(warn=lambda _: None)) is None or start.task is not None:
         return
+    spec = Draft.parse(task.settings).to_spec()
+    start.convert(spec.adapter, _outline_adapter(task, spec, model_folder))
+
+
+def _outline_adapter(task: Task, spec: TaskSpec, model_folder: Path | None) -> Tensors:
+    """Return tensors with the names and shapes of the task's adapter."""
     # Imported late, because it needs torch.
     from tier_local.training.adapters import outline_adapter
 
-    spec = Draft.parse(task.settings).to_spec()
     if spec.data.tags.generates_text and model_folder is not None and isinstance(spec.adapter, Lora | Ia3):
         # A language model can take minutes to load.
-        start.convert(spec.adapter, outline_adapter(spec.adapter, build_empty_model(model_folder)))
-    else:
-        start.convert(spec.adapter, task.load_kind().create_initial_adapter(spec))
+        return outline_adapter(spec.adapter, build_empty_model(model_folder))
+    return task.load_kind().create_initial_adapter(spec)
+
+
+def _fit_to_links(task: Task, model_folder: Path | None, warn: Callable[[str], None]) -> Task:
+    """Limit the inner rounds by the adapter's size, and show what a round transfers in both tiers."""
+    # Imported late, because it needs torch.
+    from tier_local.models.language_model import ARCHITECTURE_ERRORS
+
+    spec = Draft.parse(task.settings).to_spec()
+    if not is_builtin_kind(spec.data.kind):
+        # A plugin's process that has seen records could put them into the tensors' shapes.
+        return task
+    try:
+        manifest = Manifest.from_tensors(_outline_adapter(task, spec, model_folder))
+    except (InvalidInputError, *ARCHITECTURE_ERRORS) as error:
+        # Building the task would fail too, but the author needs the draft in order to correct it.
+        warn(f"warning: cannot compute the adapter's size: {error}")
+        return task
+    spec = spec.model_copy(update={"manifest": manifest})
+    inner_rounds = limit_inner_rounds(spec, task.settings["hospital_size"])
+    if inner_rounds < spec.training.inner_rounds:
+        task = task.update(training={"inner_rounds": inner_rounds})
+        spec = Draft.parse(task.settings).to_spec().model_copy(update={"manifest": manifest})
+    warn(_describe_bytes(spec))
+    return task
+
+
+def _describe_bytes(spec: TaskSpec) -> str:
+    proposal_bytes = get_proposal_format(spec).file_bytes
+    lines = [
+        f"  {count:2} networks: {decimal(count_hospital_bytes(spec, count))} at each hospital, "
+        f"{decimal(count * count * proposal_bytes)} at the hub"
+        for count in (4, MAX_PROPOSERS)
+    ]
+    heading = (
+        f"model data per round, with inner_rounds = {spec.training.inner_rounds} "
+        f"(flat FedAvg would move {decimal(2 * spec.manifest.file_bytes)} at each hospital):"
+    )
+    return "\n".join([heading, *lines])
 
 
 def _report(task: Task, warn: Callable[[str], None]) -> None:

@@ -75,7 +75,7 @@ class _Entry(LogModel):
 
 
 class Payload(LogModel):
-    """Size and digest of one item sent: an adapter's or gradient's canonical file, or else canonical JSON."""
+    """Size and digest of one item sent: an update's or an average's file, or else canonical JSON."""
 
     kind: PayloadKind
     size_bytes: SafeInteger

@@ -10,6 +10,7 @@ import pytest
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
+from contracts.task.communication import get_inner_format
 from contracts.task.parent import next_parent
 from contracts.task.proposal import decode_proposal
 from contracts.task.recipe import Recipe
@@ -127,7 +128,7 @@ def test_vote_from_proposals_gives_the_losses_of_whole_adapters(world: LocalWorl
     # Each of the two sites downloads the parent once, and uploads an update in each round.
     assert network.traffic == {
         "train": Traffic(
-            sent_bytes=2 * len(network.parent.data), received_bytes=4 * len(network.parent.data)
+            sent_bytes=2 * len(network.parent.data), received_bytes=4 * get_inner_format(spec).file_bytes
         ),
         "evaluate": Traffic(sent_bytes=2 * sum(map(len, files))),
     }

@@ -17,6 +17,7 @@ from contracts.task.data import ChatData, ChoicesData
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
+from tests.support.kind_data import make_table
 from tier_local.errors import InvalidInputError, RecordsTooLongError
 from tier_local.kinds.language.sizing import StepCost, estimate_step_cost
 from tier_local.models.auto_class import resolve_auto_class
@@ -62,6 +63,16 @@ def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path:
     assert spec.data.max_tokens % 64 == 0
     assert 128 <= spec.data.max_tokens <= 256
     assert spec.compression.method == "quantized_delta"
+
+
+@pytest.mark.parametrize(("width", "inner_rounds"), [(32, 5), (2048, 4), (4096, 1)])
+def test_larger_adapter_is_averaged_less_often(width: int, inner_rounds: int) -> None:
+    options, lines = {"hidden_sizes": [width, width]}, []
+    task = collegium.draft(
+        make_table(400), kind="tabular-classification", private=False, options=options, warn=lines.append
+    )
+    assert task.spec.training.inner_rounds == inner_rounds
+    assert any(f"inner_rounds = {inner_rounds}" in line for line in lines)
 
 
 def test_label_may_look_like_the_text_placeholder(tmp_path: Path) -> None:
