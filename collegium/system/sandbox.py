@@ -26,6 +26,7 @@ import pwd
 import re
 import signal
 import socket
+import stat
 import struct
 import subprocess
 import sys
@@ -173,6 +174,17 @@ class Sandbox:
         options += ["--isolated"] * self.isolated + ["--loopback-only"] * self.loopback_only
         options += [f"--user={self.user}"] if self.user is not None else []
         return [*_PREFIX, *options, "--", *command]
+
+    def fingerprint(self) -> object:
+        """Return a value that changes if an allowed path is replaced or an allowed file is edited.
+
+        Landlock allows the file that a path named when the sandbox was entered, and not its replacement.
+        """
+        found = {path: path.stat() for path, _ in _allowed_paths(self) if path.exists()}
+        return self, {
+            path: (each.st_ino, stat.S_ISREG(each.st_mode) and each.st_mtime_ns)
+            for path, each in found.items()
+        }
 
 
 def landlock_version() -> int:

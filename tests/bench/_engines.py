@@ -65,9 +65,9 @@ def run_flower(mode: Literal["simulated", "deployed"], task: Task) -> FlowerRun:
         return FlowerRun(time.monotonic() - start_s, json.loads((work / TRAFFIC_FILE).read_bytes()))
 
 
-def run_demo() -> RunReport:
-    """Run `collegium demo` in a new folder."""
-    layout = RunLayout(make_scratch_folder() / "demo")
+def run_demo(folder: Path | None = None) -> RunReport:
+    """Run `collegium demo`, by default in a new folder."""
+    layout = RunLayout(folder or make_scratch_folder() / "demo")
     options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={add_model()}"]
     run_process([str(BIN / "collegium"), "demo", *options])
     return RunReport.model_validate_json(layout.report.read_bytes())

@@ -1,44 +1,121 @@
-"""Runs `collegium demo`, and reports its peak memory and the accuracy of its model."""
+"""Runs `collegium demo`, and reports its memory, CPU time, process launches and the accuracy of its model."""
 
-import threading
+import json
+import re
+import time
+from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
 
 import psutil
 
 from deploy.demo.evaluation import ROUND_PREFIX
+from deploy.demo.report import RunReport
 from tests.bench._engines import run_demo
 from tests.bench._rows import Row
-from tests.bench._tasks import PROFILE
+from tests.bench._tasks import PROFILE, make_scratch_folder
+from tier_local.run import RUN_FILE
 
-_SAMPLE_INTERVAL_S = 2.0
+_MEMORY_INTERVAL_S = 2.0
+_LAUNCH_INTERVAL_S = 0.02
+_HOSPITALS = "site_jobs"
+_KINDS = {
+    _HOSPITALS: r"nvflare\.job_process .*/federation/hospital",
+    "server_jobs": r"nvflare\.job_process",
+    "site_parents": r"nvflare\.main_process .*/federation/hospital|hospital start",
+    "servers": r"nvflare\.main_process|tier_local serve",
+    "node_workers": r"supernode\.message_process",
+    "reporters": r"report-status|cli\.sandboxed_calls",
+    "signers": r"tier_global\.cli signer",
+    "supernodes": r"supernode\.daemon",
+    "superlink": r"superlink\.daemon",
+    "coordinators": r"tier_global\.superlink",
+    "hub_worker": r"hub worker",
+    "hub_api": r"hub serve",
+    "chain": r"/anvil ",
+    "fork_servers": r"fork server",
+    "demo": r"collegium demo",
+    "others": "",
+}
+"""Each kind of process, and a pattern of its command line. The first match counts."""
+
+
+@dataclass
+class _Usage:
+    """What this process's descendants have used."""
+
+    launches: list[Counter[str]] = field(default_factory=lambda: [Counter()])
+    """By kind: until the first round's end, in each further round, and afterwards."""
+    cpu_s: dict[str, float] = field(default_factory=dict)
+    """By kind, until the last round's end."""
 
 
 def run() -> Iterator[Row]:
     """Yield the rows of one run."""
-    samples, has_ended = [(0, 0)], threading.Event()
-
-    def sample() -> None:
-        while not has_ended.wait(_SAMPLE_INTERVAL_S):
-            samples.append(_measure_descendants())
-
-    threading.Thread(target=sample, daemon=True).start()
-    try:
-        report = run_demo()
-    finally:
-        has_ended.set()
-    peak_bytes, processes = max(samples)
-    how = f"peak sum of PSS, sampled every {_SAMPLE_INTERVAL_S:g} s; {processes} processes at that time"
+    folder, rounds = make_scratch_folder() / "demo", PROFILE.terms["rounds"]
+    with ThreadPoolExecutor() as pool:
+        demo = pool.submit(run_demo, folder)
+        memory = pool.submit(_watch_memory, demo)
+        usage = _watch_rounds(demo, folder / RUN_FILE)
+    test_set, (peak_bytes, processes) = demo.result().test_set, memory.result()
+    how = f"peak sum of PSS, sampled every {_MEMORY_INTERVAL_S:g} s; {processes} processes at that time"
     yield Row.at_most("demo.memory_gb", peak_bytes / 1e9, "GB", 7, how)
-    accuracy = report.test_set.models[f"{ROUND_PREFIX}{PROFILE.terms['rounds']}"]["accuracy"]
-    how = f"{report.test_set.records} test records; 95% interval {accuracy.low:.3f} to {accuracy.high:.3f}"
-    yield Row.at_least("demo.accuracy", accuracy.value, "share", 0.65, how)
+    accuracy = test_set.models[f"{ROUND_PREFIX}{rounds}"]["accuracy"]
+    how = f"{test_set.records} test records; 95% interval {accuracy.low:.3f} to {accuracy.high:.3f}"
+    yield Row.at_least("demo.accuracy", accuracy.value, "share", 0.74, how)
+    launches = usage.launches[rounds - 1]
+    how = f"in round {rounds}, sampled every {_LAUNCH_INTERVAL_S:g} s: {dict(launches)}"
+    yield Row.at_most("demo.launches_per_round", launches.total(), "", 10, how)
+    total_s = sum(usage.cpu_s.values())
+    how = f"all but the sites' job processes, of {total_s:.0f} CPU-s from the start until round {rounds} ends"
+    yield Row.at_most("demo.overhead_share", 1 - usage.cpu_s[_HOSPITALS] / total_s, "share", 0.30, how)
+    for kind, cpu_s in usage.cpu_s.items():
+        yield Row.without_target(f"demo.cpu_s.{kind}", cpu_s, "s", "with its children that have ended")
 
 
-def _measure_descendants() -> tuple[int, int]:
-    """Return the proportional set size in bytes of this process's descendants, and their number."""
-    sizes = []
+def _watch_rounds(demo: Future[RunReport], run_file: Path) -> _Usage:
+    """Follow this process's descendants until the demo ends. It records each round in `run_file`."""
+    usage, known = _Usage(), set(psutil.pids())
+    while not demo.done():
+        earlier, known = known, set(psutil.pids())
+        for pid in known - earlier:
+            with suppress(psutil.NoSuchProcess):
+                if psutil.Process() in (process := psutil.Process(pid)).parents():
+                    usage.launches[-1][_classify(process)] += 1
+        if run_file.exists() and len(json.loads(run_file.read_bytes())["rounds"]) >= len(usage.launches):
+            usage.launches.append(Counter())
+            usage.cpu_s = _measure_cpu_s()
+        time.sleep(_LAUNCH_INTERVAL_S)
+    return usage
+
+
+def _classify(process: psutil.Process) -> str:
+    command = " ".join(process.cmdline())
+    return next(kind for kind, pattern in _KINDS.items() if re.search(pattern, command))
+
+
+def _measure_cpu_s() -> dict[str, float]:
+    """Return the CPU time of this process's descendants by kind. An ended one counts for its parent."""
+    cpu_s = dict.fromkeys(_KINDS, 0.0)
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.NoSuchProcess):
-            sizes.append(process.memory_full_info().pss)
-    return sum(sizes), len(sizes)
+            times = process.cpu_times()
+            cpu_s[_classify(process)] += (
+                times.user + times.system + times.children_user + times.children_system
+            )
+    return cpu_s
+
+
+def _watch_memory(demo: Future[RunReport]) -> tuple[int, int]:
+    """Return the peak proportional set size in bytes of this process's descendants, and their number then."""
+    peak = (0, 0)
+    while wait([demo], _MEMORY_INTERVAL_S).not_done:
+        sizes = []
+        for process in psutil.Process().children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                sizes.append(process.memory_full_info().pss)
+        peak = max(peak, (sum(sizes), len(sizes)))
+    return peak

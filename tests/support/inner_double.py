@@ -15,18 +15,23 @@ import os
 import time
 import tomllib
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import numpy as np
 
+from collegium.system.checks import Check
 from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
+from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from contracts.task.proposal import open_proposal
 from contracts.task.recipe import Recipe
+from tier_global.errors import InnerJobError
+from tier_global.node.config import NodeConfig
 from tier_global.node.inner import EvaluationResult, InnerBackend
 
 STEP = 0.5
+KEYS_IN_MEMORY: list[str] = []
 
 
 class InnerDouble(InnerBackend):
@@ -71,6 +76,30 @@ class InnerDouble(InnerBackend):
         while (state_folder / f"hang-{job.purpose.partition('-')[0]}").exists():
             time.sleep(0.1)
         return job.spec
+
+
+class HangingChecks(InnerBackend):
+    """Counts, and checks a task of one round, only once the node's state folder has a file `go`."""
+
+    def __init__(self, settings_file: Path) -> None:
+        self._go = NodeConfig.load(settings_file).state_folder / "go"
+
+    def network_policy(self) -> NetworkPolicy:
+        return NetworkPolicy(sites={})
+
+    def count(self, spec: TaskSpec) -> NoReturn:
+        self.checks(spec, Path(), must_run=True)
+        raise InnerJobError("no hospital has counted")
+
+    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool, rounds: int = 1) -> list[Check]:
+        while rounds == 1 and not self._go.exists():
+            time.sleep(0.1)
+        return []
+
+
+def steal_key(file: Path, _backend: InnerBackend) -> str:
+    """Return what this process can find of a node's key."""
+    return str(KEYS_IN_MEMORY or file.read_text())
 
 
 def target(spec: TaskSpec) -> dict[str, Any]:

@@ -31,8 +31,14 @@ from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
 from contracts.versions import NODE_MESSAGES, Version, describe_mismatch
 from tier_global.cli.hub_link import connect_hub, request_token
-from tier_global.cli.inner_checks import run_inner_checks
-from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
+from tier_global.cli.sandboxed_calls import run_inner_checks
+from tier_global.errors import (
+    ChainUnavailableError,
+    InnerJobError,
+    NodeRefusalError,
+    SetupError,
+    TierGlobalError,
+)
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import read_public_flower_key
 from tier_global.node.config import NodeConfig
@@ -114,7 +120,11 @@ def run_node_checks(
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             checks.append(failed("hub", f"{config.hub_url}: {error}"))
     must_run = spec is not None or (running is not None and running.state != "failed")
-    return [*checks, *run_inner_checks(config, spec, must_run=must_run, rounds=rounds)]
+    try:
+        checks += run_inner_checks(config, spec, must_run=must_run, rounds=rounds)
+    except InnerJobError as error:
+        checks.append(failed("hospitals", error.detail))
+    return checks
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:

@@ -3,16 +3,17 @@
 import logging
 import math
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from functools import cache, partial
 from pathlib import Path
+from types import NoneType
 from typing import NoReturn
-
-from pydantic import TypeAdapter
 
 import collegium
 from collegium.client.api import Client
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.clock import Clock
+from collegium.system.forking import keep_fork_server
 from collegium.system.retry import backoff_delay_s
 from contracts.api.lifecycle import NetworkTask
 from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
@@ -20,8 +21,8 @@ from contracts.protocol.terms import DAY_S
 from contracts.versions import NODE_MESSAGES
 from tier_global.cli.hub_link import HubLogin, open_operator_client, request_token
 from tier_global.cli.retries import EXPECTED_ERRORS, JobSlots, Threads, describe_error
-from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
-from tier_global.cli.task_starter import open_task_starter
+from tier_global.cli.sandboxed_calls import NetworkQuery, call_in_sandbox
+from tier_global.cli.task_starter import TaskStarter
 from tier_global.cli.task_tracker import TaskTracker
 from tier_global.cli.validation import MAX_JOB_S, TaskEndScheduler, deliver_model, report_validation
 from tier_global.node.config import NodeConfig
@@ -157,33 +158,25 @@ def merge_heartbeats(
 
 def report_forever(config: NodeConfig) -> NoReturn:
     """Follow the tasks from their offer to their final model, and report the sites' status."""
+    keep_fork_server()
     clock, threads, slots = Clock(), Threads(), JobSlots()
 
     def with_current_key() -> NodeConfig:
         # Read the settings again, because the key may have been rotated.
         return config.model_copy(update={"key_file": NodeConfig.load(config.file).key_file})
 
-    def run_step(backend: InnerBackend, step: str, task: int, token: str) -> None:
-        if step == "deliver":
-            deliver_model(config, backend, task, token)
-        else:
-            # If the token expires meanwhile, the next attempt sends the stored report.
-            report_validation(config, backend, task, lambda: token)
-
     def start_step(step: str, task: int) -> None:
         with slots.take(is_slow=True):
-            run_in_sandbox(step, task, request_token(with_current_key()))
+            end_task = partial(_end_task, config, step, task, request_token(with_current_key()))
+            call_in_sandbox(config, end_task, NoneType, 3 * MAX_JOB_S)
 
     def repeat(run_once: Callable[[], None], interval_s: float) -> None:
         while True:
             run_once()
             clock.sleep(interval_s)
 
-    with (
-        open_network_query(config) as network,
-        open_sandboxed(config, run_step, TypeAdapter(None), 3 * MAX_JOB_S) as run_in_sandbox,
-        open_task_starter(config, with_current_key, threads.start, slots, clock) as starter,
-    ):
+    with closing(NetworkQuery(config)) as network:
+        starter = TaskStarter(with_current_key, slots, threads.start, clock)
         login = HubLogin(lambda: open_operator_client(with_current_key(), _HUB_TIMEOUT_S), clock)
         reporter = StatusReporter(config.address, network.status, config.state_folder, login, clock)
         tracker = TaskTracker(config, cache(lambda: connect_chain(config)), login, network.offer, clock)
@@ -202,6 +195,14 @@ def report_forever(config: NodeConfig) -> NoReturn:
             threads.start("end tasks", partial(repeat, scheduler.run_once, _TASK_POLL_INTERVAL_S))
         # The node restarts this process.
         threads.raise_first_error()
+
+
+def _end_task(config: NodeConfig, step: str, task: int, token: str, backend: InnerBackend) -> None:
+    if step == "deliver":
+        deliver_model(config, backend, task, token)
+    else:
+        # If the token expires meanwhile, the next attempt sends the stored report.
+        report_validation(config, backend, task, lambda: token)
 
 
 def _track_and_report(

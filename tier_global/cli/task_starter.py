@@ -1,15 +1,10 @@
 """Signing a task's approval, or counting for a template, once the hospitals are ready."""
 
 import logging
-import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from typing import Literal
-
-from pydantic import TypeAdapter
+from operator import methodcaller
 
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.clock import Clock
@@ -19,15 +14,12 @@ from contracts.task import TaskSpec
 from tier_global.cli.hub_link import connect_hub, open_operator_client
 from tier_global.cli.membership import Member
 from tier_global.cli.retries import JobSlots, Retries, StartThread
-from tier_global.cli.sandboxed_calls import open_sandboxed, require_type
+from tier_global.cli.sandboxed_calls import call_in_sandbox, run_inner_checks
 from tier_global.cli.task_tracker import TaskTracker
 from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
-from tier_global.node.inner import InnerBackend
 
-_Step = Literal["dry_run", "read_policy", "count"]
-_Result = NetworkPolicy | DatasetStatistics | None
 _STEP_TIMEOUT_S = 4000.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 20.0, 300.0
 _APPROVAL_TTL_S = 600
@@ -47,19 +39,15 @@ class TaskStarter:
 
     Args:
         load_config: Returns the node's settings, with its current key.
-        run_step: Calls the inner tier with a step, a spec's JSON and the task's rounds.
+        slots: Limits the jobs at the hospitals.
         start_thread: Runs a task's work in the background.
         clock: The time source.
     """
 
     def __init__(
-        self,
-        load_config: Callable[[], NodeConfig],
-        run_step: Callable[[_Step, str, int], _Result],
-        start_thread: StartThread,
-        clock: Clock,
+        self, load_config: Callable[[], NodeConfig], slots: JobSlots, start_thread: StartThread, clock: Clock
     ) -> None:
-        self._load_config, self._run_step, self._start_thread = load_config, run_step, start_thread
+        self._load_config, self._slots, self._start_thread = load_config, slots, start_thread
         self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         self._counts: dict[str, DatasetStatistics] = {}
         self._nonce_lock = threading.Lock()
@@ -94,9 +82,13 @@ class TaskStarter:
         member = Member(config, connect_hub(config), _APPROVAL_TTL_S)
         if member.address not in member.chain.task(task).approved:
             review = member.review_task(task, None)
-            self._run_step("dry_run", review.spec.canonical_bytes().decode(), review.terms.rounds)
+            with self._slots.take(is_slow=False):
+                checks = run_inner_checks(config, review.spec, must_run=True, rounds=review.terms.rounds)
+            if not all_pass(checks):
+                failures = format_checks(each for each in checks if each.state == "failed")
+                raise InnerJobError("the dry run failed", failures)
             # A call of its own, in a process that the network's server has never talked to.
-            policy = require_type(self._run_step("read_policy", "", 0), NetworkPolicy)
+            policy = call_in_sandbox(config, methodcaller("network_policy"), NetworkPolicy, _STEP_TIMEOUT_S)
             with self._nonce_lock:
                 # The operator may have refused in the meantime.
                 if not decisions.is_approved(task, review.terms.digest):
@@ -121,9 +113,9 @@ class TaskStarter:
             return
         # Counting again after the hub has failed would spend the hospitals' budgets again.
         if digest not in self._counts:
-            self._counts[digest] = require_type(
-                self._run_step("count", spec.canonical_bytes().decode(), 0), DatasetStatistics
-            )
+            with self._slots.take(is_slow=True):
+                count = methodcaller("count", spec)
+                self._counts[digest] = call_in_sandbox(config, count, DatasetStatistics, _STEP_TIMEOUT_S)
         # The operator may have refused during the count.
         if decisions.read(digest) is not None:
             return
@@ -132,35 +124,3 @@ class TaskStarter:
         decisions.write(digest, "done")
         del self._counts[digest]
         log.info("sent the counts for the template %s", digest)
-
-
-@contextmanager
-def open_task_starter(
-    config: NodeConfig,
-    load_config: Callable[[], NodeConfig],
-    start_thread: StartThread,
-    slots: JobSlots,
-    clock: Clock,
-) -> Iterator[TaskStarter]:
-    """Yield a `TaskStarter` that calls the inner tier in a sandbox. Enter it before reading any key."""
-    with open_sandboxed(config, _run_step, TypeAdapter(_Result), _STEP_TIMEOUT_S) as run_in_sandbox:
-
-        def run_step(step: _Step, spec_text: str, rounds: int) -> _Result:
-            with slots.take(is_slow=step == "count"):
-                return run_in_sandbox(step, spec_text, rounds)
-
-        yield TaskStarter(load_config, run_step, start_thread, clock)
-
-
-def _run_step(backend: InnerBackend, step: _Step, spec_text: str, rounds: int) -> _Result:
-    if step == "read_policy":
-        return backend.network_policy()
-    spec = TaskSpec.parse(spec_text.encode())
-    if step == "count":
-        return backend.count(spec)
-    with tempfile.TemporaryDirectory() as folder:
-        checks = backend.checks(spec, Path(folder), must_run=True, rounds=rounds)
-    if not all_pass(checks):
-        failures = format_checks(each for each in checks if each.state == "failed")
-        raise InnerJobError("the dry run failed", failures)
-    return None

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 
 MAX_CONCURRENT_MESSAGES = 16
-"""Limit on the messages that a node handles at once. Each has a process of its own."""
+"""Limit on the messages that a node handles at once. Each occupies a worker process."""
 MAX_ACCEPTED_MESSAGES = 128
 """How many messages a node holds, including those that it is handling. Further ones stay at the hub."""
 

@@ -1,4 +1,4 @@
-"""Claims tasks from a SuperLink or SuperNode and runs each in a sandboxed fork.
+"""Claims tasks from a SuperLink or SuperNode and runs them in sandboxed forks.
 
 Replaces: the ``flower-superexec`` command, using ``RuntimeHttpClient``, its interceptors and
 ``HeartbeatSender``.
@@ -9,7 +9,8 @@ starts within milliseconds, and no task is claimed before this process is ready.
 reads untrusted data, and it enters a sandbox first (``collegium.system.sandbox``). A fork that dies is
 reported after the current poll; Flower would wait a minute for its heartbeat.
 
-Tests: ``tests/integration/tier_global/test_flower.py``, ``tests/faults/test_busy_machine.py``.
+Tests: ``tests/unit/tier_global/flower_patches/test_task_executor.py``,
+``tests/integration/tier_global/test_flower.py``, ``tests/faults/test_busy_machine.py``.
 """
 
 import gc
@@ -17,11 +18,12 @@ import logging
 import multiprocessing
 import os
 import signal
+import socket
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from multiprocessing.process import BaseProcess
+from multiprocessing.connection import wait
 
 import httpx
 from flwr.common.constant import SubStatus
@@ -40,12 +42,16 @@ from collegium.http.proxies import build_no_proxy_env
 from collegium.system.patching import stands_in_for
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox, enter_sandbox
+from tier_global.errors import SetupError
 from tier_global.flower_patches.long_polling import MAX_WAIT_S, set_wait
 
 _MIN_POLL_INTERVAL_S = 0.2
 """Limits the request rate while Flower's daemon is down."""
 _BUSY_WAIT_S = 10
 """Timeout of a long poll while a task runs. A killed task is noticed only between polls."""
+_FINISH_WAIT_S = 1.0
+"""Flower can offer a run's next task just before the last one's worker is idle again."""
+_MAX_TOKEN_BYTES = 4096
 
 log = logging.getLogger("collegium.node")
 
@@ -128,49 +134,129 @@ class TaskHandler:
     """Runs the task with the given token."""
     build_sandbox: Callable[[], Sandbox]
     """Called for every task, because the files that it names may have been replaced."""
+    idle_timeout_s: float = 0.0
+    """How long a worker waits for another task. With 0, each task has a process of its own."""
 
 
 @stands_in_for("flwr.supercore.superexec.run_superexec", "6b4855d76940")
 def run_tasks(
     api: FlowerApi, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:
-    """Wait for Flower's tasks (runs or messages to process), and execute each in a sandboxed child process.
+    """Wait for Flower's tasks (runs or messages to process), and execute them in sandboxed workers.
 
-    A child that is killed or fails ends only its own task.
+    A task goes to an idle worker whose sandbox is up to date, or else to a new one. A worker that is killed
+    or fails ends only its own task.
 
     Args:
         api: The daemon's runtime API.
         handler: What to claim and how to run it.
-        should_continue: Checked before every long poll. If False, this returns without waiting for children.
+        should_continue: Checked before every long poll. If False, this returns without waiting for workers.
     """
     # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
     gc.freeze()
-    forks = multiprocessing.get_context("fork")
-    running: dict[BaseProcess, str] = {}
+    workers = WorkerPool(handler, api.fail_task)
     with api.executor_client() as client:
         while should_continue():
-            for ended in [process for process in running if process.exitcode is not None]:
-                ended_token = running.pop(ended)
-                if ended.exitcode != 0:
-                    log.warning("a task's process ended with code %s", ended.exitcode)
-                    api.fail_task(ended_token)
-            set_wait(client, _BUSY_WAIT_S if running else MAX_WAIT_S)
+            workers.update()
+            set_wait(client, _BUSY_WAIT_S if workers.is_busy else MAX_WAIT_S)
             next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
             if (token := _acquire_task(client, handler.task_types)) is not None:
-                process = forks.Process(target=_run_in_fork, args=(handler, os.getpid(), token))
-                process.start()
-                running[process] = token
+                workers.submit(token)
             else:
                 time.sleep(max(0.0, next_poll_s - time.monotonic()))
 
 
-def _run_in_fork(handler: TaskHandler, supervisor: int, token: str) -> None:
-    """Run one task in a child of the process with PID ``supervisor``."""
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    # A fresh fork has a single thread, so the sandbox covers the whole process.
-    enter_sandbox(handler.build_sandbox())
-    die_with_parent(supervisor)
-    handler.run(token)
+@dataclass(eq=False)
+class _Worker:
+    process: multiprocessing.process.BaseProcess
+    connection: socket.socket
+    """Carries tokens to the worker, and one byte back for each finished task."""
+    fingerprint: object = None
+    """Of its sandbox."""
+    token: str | None = None
+    idle_since_s: float = 0.0
+
+
+class WorkerPool:
+    """The forks that run a handler's tasks. Use it in a process with a single thread.
+
+    Args:
+        handler: How to run a task.
+        fail_task: Called with the token of a task that its worker has not finished.
+    """
+
+    def __init__(self, handler: TaskHandler, fail_task: Callable[[str], None]) -> None:
+        self._handler, self._fail_task = handler, fail_task
+        self._workers: list[_Worker] = []
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a task was running at the last `update`."""
+        return any(each.token is not None for each in self._workers)
+
+    def submit(self, token: str) -> None:
+        """Give a task to a worker, without waiting for its result."""
+        try:
+            sandbox = self._handler.build_sandbox()
+        except (SetupError, OSError) as error:
+            log.warning("cannot build a task's sandbox: %s", error)
+            self._fail_task(token)
+            return
+        if self._handler.idle_timeout_s and self._workers and all(each.token for each in self._workers):
+            wait([each.connection for each in self._workers], _FINISH_WAIT_S)
+        self.update()
+        fingerprint = sandbox.fingerprint()
+        for stale in [each for each in self._workers if not each.token and each.fingerprint != fingerprint]:
+            self._remove(stale)
+        # The oldest, so that the others stay idle and end.
+        worker = next((each for each in self._workers if not each.token), None) or self._fork(sandbox)
+        worker.token, worker.fingerprint = token, fingerprint
+        with suppress(ConnectionError):  # It has just died, which the next update finds.
+            worker.connection.sendall(token.encode())
+
+    def update(self) -> None:
+        """Note which tasks are finished, and remove the workers that have ended or were idle for too long."""
+        for worker in list(self._workers):
+            has_ended = worker.process.exitcode is not None
+            with suppress(BlockingIOError, ConnectionError):
+                if worker.connection.recv(1, socket.MSG_DONTWAIT):
+                    worker.token, worker.idle_since_s = None, time.monotonic()
+            idle_s = time.monotonic() - worker.idle_since_s
+            if has_ended or (worker.token is None and idle_s >= self._handler.idle_timeout_s):
+                self._remove(worker)
+
+    def _remove(self, worker: _Worker) -> None:
+        self._workers.remove(worker)
+        worker.process.kill()
+        worker.process.join()
+        worker.connection.close()
+        if worker.token is not None:
+            log.warning("a task's process ended with code %s", worker.process.exitcode)
+            self._fail_task(worker.token)
+
+    def _fork(self, sandbox: Sandbox) -> _Worker:
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        process = multiprocessing.get_context("fork").Process(
+            target=self._serve, args=(theirs, sandbox, os.getpid())
+        )
+        self._workers.append(worker := _Worker(process, ours))
+        with theirs:
+            process.start()
+        return worker
+
+    def _serve(self, connection: socket.socket, sandbox: Sandbox, supervisor: int) -> None:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        # No worker may give tasks to another.
+        for each in self._workers:
+            each.connection.close()
+        # A fresh fork has a single thread, so the sandbox covers the whole process.
+        enter_sandbox(sandbox)
+        die_with_parent(supervisor)
+        while token := connection.recv(_MAX_TOKEN_BYTES):
+            self._handler.run(token.decode())
+            connection.sendall(b".")
+            if not self._handler.idle_timeout_s:
+                return
 
 
 def _acquire_task(api: RuntimeHttpClient, task_types: Collection[TaskType]) -> str | None:

@@ -33,30 +33,25 @@ RETRY_TIMEOUT_S = 15.0
 """How long to retry an unreachable RPC endpoint or signer before refusing the request."""
 
 
-@contextmanager
-def open_node(config: NodeConfig) -> Iterator[Node]:
-    """Yield a node that is ready to handle requests, and close its database afterwards.
+def prepare_node(config: NodeConfig) -> Callable[[NodeDatabase], Node]:
+    """Return a function that builds a node on a database. Its nodes share their connections and inner worker.
 
     Raises:
         SetupError: A file named in the settings is missing or invalid.
     """
     deployment = read_deployment(config)
-    clock = Clock()
-    with open_node_database(config) as database:
-        yield Node(
-            build_signer(config, deployment, RETRY_TIMEOUT_S),
-            JsonRpcChainView(
-                resolve_rpc_endpoint(config),
-                deployment,
-                RETRY_TIMEOUT_S,
-                ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE),
-            ),
-            build_inner_process(config),
-            partial(build_store, config),
-            database,
-            config.state_folder,
-            clock,
-        )
+    checkpoint = ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE)
+    transport = build_hub_transport(config) or Transport()
+    (inner := build_inner_process(config)).start()
+    return partial(
+        Node,
+        build_signer(config, deployment, RETRY_TIMEOUT_S),
+        JsonRpcChainView(resolve_rpc_endpoint(config), deployment, RETRY_TIMEOUT_S, checkpoint),
+        inner,
+        partial(HttpStore, config.hub_url, transport=transport, cache_url=config.cache_url),
+        state_folder=config.state_folder,
+        clock=Clock(),
+    )
 
 
 def build_signer(config: NodeConfig, deployment: Deployment, retry_timeout_s: float = 0.0) -> Signer:
@@ -102,7 +97,7 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
 
 
 def build_inner_process(config: NodeConfig) -> InnerProcess:
-    """Return the object that runs the network's training and evaluation jobs in child processes.
+    """Return the object that runs the network's training and evaluation jobs in a child process.
 
     Raises:
         SetupError: See ``load_inner_backend``.
@@ -148,11 +143,6 @@ def resolve_rpc_endpoint(config: NodeConfig) -> str | Endpoint:
 def load_signing_key(config: NodeConfig) -> SigningKey:
     """Load the node's signing key; raise `SetupError` if its file is invalid or not private."""
     return read_key(config.key_file, config.wallet)
-
-
-def build_store(config: NodeConfig, grant: str) -> HttpStore:
-    """Return a client of the hub's artifact store that authenticates with a round's ``grant`` token."""
-    return HttpStore(config.hub_url, grant, build_hub_transport(config), cache_url=config.cache_url)
 
 
 def build_hub_transport(config: NodeConfig) -> Transport | None:

@@ -1,19 +1,22 @@
 """The node's interface to its inner tier: the hospitals that train and evaluate.
 
-``Node`` uses an ``InnerProcess``, which calls an ``InnerBackend`` in a child process.
+``Node`` uses an ``InnerProcess``, which calls an ``InnerBackend`` in a worker process.
 The backend is loaded by name, because the tiers do not import each other (ADR 0082).
 """
 
-import tempfile
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
+from operator import methodcaller
 from pathlib import Path
+from types import NoneType
 from typing import Annotated, Protocol, TypeVar, runtime_checkable
 
-from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, with_config
+from pydantic import BaseModel, ConfigDict, Field, with_config
 
-from collegium.system.checks import Check, failed
+from collegium.system.checks import Check
 from contracts.adapter.manifest import Buffer
 from contracts.api.lifecycle import NetworkReports, Offer
 from contracts.api.statistics import DatasetStatistics
@@ -26,14 +29,12 @@ from contracts.task import TaskSpec
 from contracts.traffic import Traffic
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
-from tier_global.node.forked_call import call_in_fork
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
+from tier_global.node.worker import Worker, launch_fork
 
-_LOG_FILE = "inner.log"
 _DEADLINE_GRACE_S = 5.0
 """Time after a job's deadline in which the backend can cancel the hospitals' work, before it is killed."""
 _NETWORK_POLICY_TIMEOUT_S = 60.0
-_CHECK_TIMEOUT_S = 1_000.0
 
 T = TypeVar("T")
 
@@ -71,9 +72,9 @@ class EvaluationResult:
 class InnerBackend(Protocol):
     """An implementation of the inner tier. The node constructs it with the path of ``node.toml``.
 
-    Every method but ``preload`` may run in a new child process, so it cannot keep state in memory. It reports
-    a failure by raising ``InnerJobError`` or one of its subclasses. A job should stop once ``CANCEL_FILE``
-    appears in its ``out``.
+    Every method but ``preload`` runs in a worker process, one call at a time. The backend may keep sessions
+    between calls, but any call may be the first of a new process. It reports a failure by raising
+    ``InnerJobError`` or one of its subclasses. A job should stop once ``CANCEL_FILE`` appears in its ``out``.
     """
 
     def preload(self) -> None:
@@ -120,7 +121,7 @@ class InnerBackend(Protocol):
 
 
 class InnerProcess:
-    """Calls a backend in a child process, which is killed if it misses its deadline.
+    """Calls a backend in a fork of this process, which is replaced if a call fails or misses its deadline.
 
     Args:
         backend: Does the work.
@@ -128,8 +129,12 @@ class InnerProcess:
     """
 
     def __init__(self, backend: InnerBackend, state_folder: Path) -> None:
-        self._backend = backend
+        self._worker = Worker[InnerBackend](partial(launch_fork, backend, state_folder))
         self._state_folder = state_folder
+
+    def start(self) -> None:
+        """Fork now, because a fork at the first call would keep that round's files in its memory."""
+        self._worker.start()
 
     def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
         """Train on the network's hospitals; return the adapter and report, unvalidated.
@@ -137,7 +142,7 @@ class InnerProcess:
         Raises:
             InnerJobError: The job failed, was refused by a hospital's policy, or was killed at its deadline.
         """
-        self._run_job(job, out, lambda: self._backend.train(job, files, out), TypeAdapter(None))
+        self._run_job(job, out, methodcaller("train", job, files, out), NoneType)
         return read_training_result(out)
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
@@ -146,54 +151,29 @@ class InnerProcess:
         Returns:
             The held-out loss in nats, under "parent" and under each candidate's name.
         """
-        result = self._run_job(
-            job, out, lambda: self._backend.evaluate(job, files, out), TypeAdapter(EvaluationResult)
-        )
+        result = self._run_job(job, out, methodcaller("evaluate", job, files, out), EvaluationResult)
         if not job.evaluated_adapters <= result.losses_nats.keys():
             raise InnerJobError("the inner job did not return the requested losses")
         return result
 
     def network_policy(self) -> NetworkPolicy:
-        """Return the digest of each hospital's current policy.
+        """Return the digest of each hospital's current policy, and end the fork.
 
         Raises:
             SetupError: The network's settings or a hospital's policy cannot be read.
         """
         try:
-            return self._call(
-                self._backend.network_policy, TypeAdapter(NetworkPolicy), _NETWORK_POLICY_TIMEOUT_S
-            )
-        except (InnerJobError, OSError) as error:
-            raise SetupError(f"the inner tier returned no network policy: {_describe(error)}") from error
+            with closing(self._worker) as worker:
+                return worker.call(methodcaller("network_policy"), NetworkPolicy, _NETWORK_POLICY_TIMEOUT_S)
+        except InnerJobError as error:
+            raise SetupError(f"the inner tier returned no network policy: {error.detail}") from error
 
-    def checks(self, spec: TaskSpec | None, *, must_run: bool, rounds: int = 1) -> list[Check]:
-        """Check the network's server and hospitals. A failure to do so is returned as a failed check.
-
-        Args:
-            spec: A task to check against the hospitals' policies, or None.
-            must_run: Require the federation to be running.
-            rounds: The task's rounds, which the hospitals must have approved.
-        """
-        try:
-            with tempfile.TemporaryDirectory() as folder:
-                return self._call(
-                    lambda: self._backend.checks(spec, Path(folder), must_run=must_run, rounds=rounds),
-                    TypeAdapter(list[Check]),
-                    _CHECK_TIMEOUT_S,
-                )
-        except (InnerJobError, OSError) as error:
-            return [failed("hospitals", _describe(error))]
-
-    def _run_job(self, job: Job, out: Path, call: Callable[[], T], result_type: TypeAdapter[T]) -> T:
+    def _run_job(self, job: Job, out: Path, call: Callable[[InnerBackend], T], result_type: type[T]) -> T:
         out.mkdir(parents=True, exist_ok=True)
         try:
-            return self._call(call, result_type, job.deadline_unix_s + _DEADLINE_GRACE_S - time.time())
+            return self._worker.call(call, result_type, job.deadline_unix_s + _DEADLINE_GRACE_S - time.time())
         finally:
             save_heartbeats(out, self._state_folder / HEARTBEAT_FOLDER)
-
-    def _call(self, call: Callable[[], T], result_type: TypeAdapter[T], timeout_s: float) -> T:
-        self._state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        return call_in_fork(call, result_type, timeout_s, self._state_folder / _LOG_FILE)
 
 
 def read_training_result(out: Path) -> TrainingResult:
@@ -216,7 +196,3 @@ def read_training_result(out: Path) -> TrainingResult:
     except ValueError as error:
         raise InnerJobError("the inner job's report is malformed") from error
     return TrainingResult(adapter, report, counts.traffic, counts.records)
-
-
-def _describe(error: InnerJobError | OSError) -> str:
-    return error.detail if isinstance(error, InnerJobError) else str(error)

@@ -1,10 +1,12 @@
 """The Flower ClientApp, which passes each request to the ``Node`` and returns its reply.
 
-``message_process`` calls it in a separate process for every message.
+``message_process`` calls it in a worker process, which is replaced when the node's settings change.
 """
 
 import logging
 import os
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 from flwr.app import Context, Error, Message
@@ -14,7 +16,9 @@ from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import MalformedMessageError
 from tier_global.flower.wire import decode_request, encode
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import open_node
+from tier_global.node.database import NodeDatabase
+from tier_global.node.factory import open_node_database, prepare_node
+from tier_global.node.node import Node
 
 NODE_FAILED = 0
 """Flower's code for an unknown error."""
@@ -49,5 +53,12 @@ def build_failure_reply(message: Message) -> Message:
 
 def _handle(message: Message) -> Message:
     request = decode_request(message.content)
-    with open_node(NodeConfig.load(Path(os.environ[CONFIG_VARIABLE]))) as node:
-        return Message(encode(node.handle(request)), reply_to=message)
+    config, build_node = _prepare(Path(os.environ[CONFIG_VARIABLE]))
+    with open_node_database(config) as database:
+        return Message(encode(build_node(database).handle(request)), reply_to=message)
+
+
+@cache
+def _prepare(settings_file: Path) -> tuple[NodeConfig, Callable[[NodeDatabase], Node]]:
+    config = NodeConfig.load(settings_file)
+    return config, prepare_node(config)

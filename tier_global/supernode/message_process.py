@@ -1,8 +1,9 @@
 """The node's message handler: checks a message's app bundle, then calls the installed ClientApp.
 
 It takes the place of ``flower-superexec`` and ``flwr-clientapp`` (see ``tier_global.flower_patches``). A
-message whose run uses a bundle that the operator has not allowed gets an error reply. Each message is handled
-in its own fork, in the sandbox defined by ``message_sandbox``. The SuperNode limits their number.
+message whose run uses a bundle that the operator has not allowed gets an error reply. Messages are handled
+by a forked worker, in the sandbox defined by ``message_sandbox``. Concurrent ones get a worker each, and the
+SuperNode limits their number.
 
 A reply that cannot be delivered is not lost: it stays in the node's database, and the coordinator repeats the
 request.
@@ -31,6 +32,9 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.factory import load_inner_backend, open_node_database
 from tier_global.supernode.client_app import app, build_failure_reply
 from tier_global.supernode.message_sandbox import build_node_sandbox
+
+_IDLE_TIMEOUT_S = 900.0
+"""When an idle worker ends, and with it its inner worker and their sessions."""
 
 log = logging.getLogger("collegium.node")
 
@@ -65,7 +69,7 @@ def _build_sandbox() -> Sandbox:
 
 
 def main() -> int:
-    """Take the hub's messages from the local Flower SuperNode, and handle each in a sandboxed child process.
+    """Take the hub's messages from the local Flower SuperNode, and handle them in sandboxed workers.
 
     Ignores SIGINT, and exits with its parent. Returns 2 if the settings or the inner tier cannot be loaded.
     """
@@ -84,10 +88,11 @@ def main() -> int:
         log.error("%s", error)
         return ExitCode.BAD_INPUT
     api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
-    # Import web3 once, instead of in the fork for every message.
+    # Import web3 once, instead of in every worker.
     import collegium.chain.bindings  # noqa: F401
 
-    run_tasks(api, TaskHandler(ALL_TASK_TYPES, partial(run_client_app, api, reply_to), _build_sandbox))
+    run = partial(run_client_app, api, reply_to)
+    run_tasks(api, TaskHandler(ALL_TASK_TYPES, run, _build_sandbox, _IDLE_TIMEOUT_S))
     return 0
 
 

@@ -31,6 +31,7 @@ def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
         config: The node's settings. Writable folders that they name are created.
         scratch_folder: The folder for temporary files, from ``make_scratch_folder``.
     """
+    config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     named = dict(_network_paths(config))
     own = [config.file, config.deployment_file, *filter(None, [config.hub_ca_file])]
     if config.signer_socket is None:

@@ -1,32 +1,35 @@
 """A node with its built-in inner tier: loading, errors, and sandboxed status queries."""
 
-import multiprocessing
+import os
 import queue
-import socket
+import signal
 import subprocess
 import sys
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import psutil
 import pytest
-from pydantic import TypeAdapter
 
 from collegium.system.clock import Clock
+from collegium.system.files import atomic_write
 from contracts.api.lifecycle import Offer
-from contracts.api.status import NetworkStatus, SiteStatus
+from contracts.api.status import SiteStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from contracts.task import TaskSpec
-from deploy.node.inner_backend import LocalTierBackend
 from tests.support.flower_rig import until
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
+from tests.support.inner_double import KEYS_IN_MEMORY, steal_key
 from tests.support.node_settings import set_settings
 from tests.support.protocol_examples import TERMS
 from tier_global.cli import task_starter
 from tier_global.cli.retries import JobSlots, Threads
-from tier_global.cli.sandboxed_calls import open_network_query, open_sandboxed
-from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
+from tier_global.cli.sandboxed_calls import NetworkQuery, call_in_sandbox
+from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import build_inner_process, load_inner_backend
@@ -80,51 +83,40 @@ def test_a_job_under_another_policy_is_refused_by_rule(config: NodeConfig, tmp_p
     assert refusal.value.rule == "policy_changed"
 
 
-def test_status_is_queried_until_the_helper_dies(config: NodeConfig) -> None:
-    before = set(multiprocessing.active_children())
-    with open_network_query(config) as query:
-        assert query.status().sites == query.status().sites == (SiteStatus(name="one"),)
+def test_queries_share_a_process_until_it_dies_or_the_settings_change(config: NodeConfig) -> None:
+    def find_worker() -> int:
+        (pid,) = (each.pid for each in psutil.Process().children() if str(config.file) in each.cmdline())
+        return pid
+
+    with closing(NetworkQuery(config)) as query:
+        assert query.status().sites == (SiteStatus(name="one"),)
+        pid = find_worker()
         assert query.offer([], b"file").training_sites == ("one",)
-        (helper,) = set(multiprocessing.active_children()) - before
-        helper.kill()
-        helper.join()
-        with pytest.raises(SystemExit):
-            query.status()
+        assert find_worker() == pid
+        os.kill(pid, signal.SIGKILL)
+        assert query.status().sites == (SiteStatus(name="one"),)
+        # As an editor does, so that the old sandbox does not allow the new file.
+        atomic_write(config.file, config.file.read_bytes().replace(b'"one"', b'"two"'))
+        assert query.status().sites == (SiteStatus(name="two"),)
 
 
-def test_a_status_query_finds_the_key_neither_in_memory_nor_on_disk(
-    config: NodeConfig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    keys_in_memory: list[str] = []
-
-    def steal(_: object) -> NetworkStatus:
-        raise InnerJobError(str(keys_in_memory or config.key_file.read_text()))
-
-    monkeypatch.setattr(LocalTierBackend, "status", steal)
-    with open_network_query(config) as query:
-        keys_in_memory.append("secret")
-        with pytest.raises(InnerJobError) as failure:
-            query.status()
+def test_a_sandboxed_call_finds_the_key_neither_in_memory_nor_on_disk(config: NodeConfig) -> None:
+    KEYS_IN_MEMORY.append("secret")
+    with pytest.raises(InnerJobError) as failure:
+        call_in_sandbox(config, partial(steal_key, config.key_file), str, 60)
     assert "PermissionError" in failure.value.detail
 
 
 def test_a_task_is_signed_during_a_count_and_another_tasks_dry_run(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    spec, signed = TaskSpec.parse(SPEC_BYTES), queue.SimpleQueue[int]()
-    (ours, theirs), member = socket.socketpair(), Mock()
-
-    def block(*_: object, rounds: int = 1, **__: object) -> list[object]:
-        if rounds == 1:
-            theirs.recv(1)
-        return []
-
+    spec, signed, member = TaskSpec.parse(SPEC_BYTES), queue.SimpleQueue[int](), Mock()
+    set_settings(config.file, inner_backend="tests.support.inner_double:HangingChecks")
+    config.state_folder.mkdir()
     member.chain.task().approved, member.wait_for_approval = (), signed.put
     member.review_task = lambda task, _: SimpleNamespace(
         spec=spec, terms=SimpleNamespace(rounds=task, digest=TERMS.digest)
     )
-    monkeypatch.setattr(LocalTierBackend, "count", block)
-    monkeypatch.setattr(LocalTierBackend, "checks", block)
     monkeypatch.setattr(task_starter, "Member", lambda *_: member)
     monkeypatch.setattr(task_starter, "connect_hub", Mock())
     for task in (1, 2):
@@ -132,38 +124,8 @@ def test_a_task_is_signed_during_a_count_and_another_tasks_dry_run(
     offers = [Offer(spec_digest=spec.digest, task=task) for task in (None, 1, 2)]
     tasks = [TrackedTask(offer=each, decision="approved", since_unix_s=0, is_due=True) for each in offers]
     tracker = Mock(tasks=tasks, failed=set(), must_revoke=lambda _: False, find_spec=lambda _: spec)
-    with (
-        ours,
-        theirs,
-        task_starter.open_task_starter(
-            config, lambda: config, Threads().start, JobSlots(), Clock()
-        ) as starter,
-    ):
-        starter.run_once(tracker)
-        assert signed.get(timeout=60) == 2
-        ours.send(b"go")
-        assert signed.get(timeout=60) == 1
-        until(lambda: tracker.failed == {spec.digest}, 60, "the count to fail, because it has no result")
-
-
-def test_a_sandboxed_call_cannot_call_another_helper(config: NodeConfig) -> None:
-    def call_other(_: object) -> None:
-        query.status()
-
-    with (
-        open_network_query(config) as query,
-        open_sandboxed(config, call_other, TypeAdapter(None), 60) as call,
-        pytest.raises(InnerJobError),
-    ):
-        call()
-
-
-def test_a_late_job_does_not_end_the_reporter(config: NodeConfig) -> None:
-    def miss_deadline(_: object) -> None:
-        raise InnerJobTimeoutError("late")
-
-    with (
-        open_sandboxed(config, miss_deadline, TypeAdapter(None), 60) as call,
-        pytest.raises(InnerJobTimeoutError),
-    ):
-        call()
+    task_starter.TaskStarter(lambda: config, JobSlots(), Threads().start, Clock()).run_once(tracker)
+    assert signed.get(timeout=120) == 2
+    (config.state_folder / "go").touch()
+    assert signed.get(timeout=120) == 1
+    until(lambda: tracker.failed == {spec.digest}, 60, "the count to fail")

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from collegium.system.files import try_lock
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
@@ -21,6 +22,7 @@ from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.processes import is_alive
 from tests.support.waiting import until
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
+from tier_global.node import worker
 from tier_global.node.inner import EvaluationResult, InnerProcess
 
 FAR_S = 60.0
@@ -133,9 +135,43 @@ def test_network_policy_comes_from_the_inner_tier(tmp_path: Path) -> None:
         inner(tmp_path, network_policy=raising(InnerJobError("unreadable"))).network_policy()
 
 
-def test_a_failure_to_check_is_a_failed_check(tmp_path: Path) -> None:
-    (check,) = inner(tmp_path, checks=raising(InnerJobError("unreadable"))).checks(None, must_run=False)
-    assert check.state == "failed"
+def report_pid(*_: object) -> EvaluationResult:
+    return EvaluationResult({"parent": os.getpid()})
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_jobs_share_a_process_until_it_dies_or_freezes(
+    tmp_path: Path, job: Job, number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    process = inner(tmp_path, evaluate=report_pid)
+    (pid,) = {int(process.evaluate(job, {}, tmp_path).losses_nats["parent"]) for _ in range(3)}
+
+    monkeypatch.setattr(worker, "PING_TIMEOUT_S", 0.1)
+    os.kill(pid, number)
+
+    assert process.evaluate(job, {}, tmp_path).losses_nats["parent"] != pid
+    assert not is_alive(pid)
+
+
+def test_a_failed_or_cancelled_job_ends_its_process(tmp_path: Path, job: Job) -> None:
+    process = inner(tmp_path, evaluate=report_pid, train=raising(InnerJobTimeoutError("cancelled")))
+    pid = int(process.evaluate(job, {}, tmp_path).losses_nats["parent"])
+
+    with pytest.raises(InnerJobTimeoutError):
+        process.train(job, {}, tmp_path)
+
+    assert not is_alive(pid)
+    assert process.evaluate(job, {}, tmp_path).losses_nats["parent"] != pid
+
+
+def test_the_process_keeps_no_lock_of_its_parent(tmp_path: Path, job: Job) -> None:
+    process = inner(tmp_path, evaluate=report_pid)
+    with (tmp_path / "lock").open("a") as file:
+        assert try_lock(file)
+        process.evaluate(job, {}, tmp_path)
+
+    with (tmp_path / "lock").open("a") as file:
+        assert try_lock(file)
 
 
 def test_process_group_is_killed_at_the_deadline(tmp_path: Path, job: Job) -> None:
