@@ -3,6 +3,7 @@
 import math
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from collegium.system.checks import Check
@@ -20,6 +21,7 @@ from tier_local.network import Network
 from tier_local.runners import commands
 from tier_local.runners.network_checks import network_checks
 from tier_local.runners.network_status import get_network_status, offer_tasks
+from tier_local.runners.production import KeptLogin, run_deployed
 from tier_local.site.policy.network_policy import build_network_policy
 
 
@@ -33,6 +35,7 @@ class LocalTierBackend:
 
     def __init__(self, settings_file: Path, runner: commands.Runner | None = None) -> None:
         self._settings_file, self._runner = settings_file, runner
+        self._login = KeptLogin()
 
     def preload(self) -> None:
         """Import NVFlare's admin API, so that no job has to."""
@@ -43,12 +46,14 @@ class LocalTierBackend:
     def train(self, job: Job, files: JobFiles, out: Path) -> None:
         """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``out``."""
         with _translate_errors():
-            commands.train(Network.read(self._settings_file), job, files, out, self._runner)
+            network = Network.read(self._settings_file)
+            commands.train(network, job, files, out, self._select_round_runner(network))
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Return the loss in nats of "parent" and of each candidate on the hospitals' held-out records."""
         with _translate_errors():
-            report = commands.evaluate(Network.read(self._settings_file), job, files, out, self._runner)
+            network = Network.read(self._settings_file)
+            report = commands.evaluate(network, job, files, out, self._select_round_runner(network))
         losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
         return EvaluationResult(losses_nats, report.traffic)
 
@@ -90,6 +95,12 @@ class LocalTierBackend:
         """Ask the network's NVFlare server which sites are connected."""
         with _translate_errors():
             return get_network_status(Network.read(self._settings_file))
+
+    def _select_round_runner(self, network: Network) -> commands.Runner | None:
+        """Let the jobs of rounds share a login. The other jobs are rare, and commands run them too."""
+        if self._runner is None and network.environment == "production":
+            return partial(run_deployed, login=self._login)
+        return self._runner
 
 
 @contextmanager

@@ -66,8 +66,9 @@ def run() -> Iterator[Row]:
     accuracy = test_set.models[f"{ROUND_PREFIX}{rounds}"]["accuracy"]
     how = f"{test_set.records} test records; 95% interval {accuracy.low:.3f} to {accuracy.high:.3f}"
     yield Row.at_least("demo.accuracy", accuracy.value, "share", 0.74, how)
-    launches = usage.launches[rounds - 1]
-    how = f"in round {rounds}, sampled every {_LAUNCH_INTERVAL_S:g} s: {dict(launches)}"
+    # The first round starts what stays. The tiny form has no other.
+    launches = max(usage.launches[1:rounds] or usage.launches, key=Counter.total)
+    how = f"the most after round 1, sampled every {_LAUNCH_INTERVAL_S:g} s: {dict(launches)}"
     yield Row.at_most("demo.launches_per_round", launches.total(), "", 10, how)
     total_s = sum(usage.cpu_s.values())
     how = f"all but the sites' job processes, of {total_s:.0f} CPU-s from the start until round {rounds} ends"

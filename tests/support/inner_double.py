@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 import numpy as np
 
 from collegium.system.checks import Check
-from contracts.digests import sha256_digest
+from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
@@ -85,7 +85,7 @@ class HangingChecks(InnerBackend):
         self._go = NodeConfig.load(settings_file).state_folder / "go"
 
     def network_policy(self) -> NetworkPolicy:
-        return NetworkPolicy(sites={})
+        return NetworkPolicy(sites={"one": ZERO_DIGEST})
 
     def count(self, spec: TaskSpec) -> NoReturn:
         self.checks(spec, Path(), must_run=True)

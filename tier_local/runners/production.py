@@ -45,12 +45,12 @@ _KEEPALIVE_S = 300.0
 
 
 def run_deployed(
-    network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
+    network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path, login: "KeptLogin | None" = None
 ) -> tuple[Outcome, memoryview | None]:
     """Run a job on the network's deployed NVFlare server, and wait for it to finish.
 
     A request with the same `purpose` and inputs resumes the existing job, which continues if this process is
-    killed. An unreachable server is retried until the deadline.
+    killed. An unreachable server is retried until the deadline. Without `login`, the job logs in and out.
 
     Returns:
         The job's outcome, which may report a failure, and the averaged adapter's file if there is one.
@@ -66,7 +66,7 @@ def run_deployed(
 
     def run() -> tuple[Outcome, memoryview | None]:
         _check_cancelled(out)
-        with connect(network, job.deadline_unix_s) as (session, dispatcher):
+        with (login.connect if login else connect)(network, job.deadline_unix_s) as (session, dispatcher):
             roster = _select_sites(network, job).build_roster(job.deadline_unix_s)
             if job.kind in _FINAL_JOBS and _must_submit(dispatcher.wait(key, None, 0)):
                 # The node tries again later. Waiting longer would keep a job slot from its other tasks.
@@ -125,6 +125,36 @@ def connect(network: Network, deadline_unix_s: float) -> Iterator[tuple[Any, Dis
     timeout_s = max(1.0, min(CONNECT_SECONDS, deadline_unix_s - time.time()))
     with admin_session(Kit.load(network.admin_kit), timeout_s) as session:
         yield session, connect_dispatcher(session.api.cell)
+
+
+class KeptLogin:
+    """One network's admin session, kept from job to job, because logging in and out takes a second.
+
+    NVFlare's threads stay too, so the process must end by a signal or with `os._exit`.
+    """
+
+    def __init__(self) -> None:
+        self._kept: tuple[contextlib.ExitStack, Any, Dispatcher] | None = None
+
+    @contextlib.contextmanager
+    def connect(self, network: Network, deadline_unix_s: float) -> Iterator[tuple[Any, Dispatcher]]:
+        """Like `connect`, but log in only if the last session has ended, and log out only after an error."""
+        if self._kept is not None:
+            # The session may have expired, or the server restarted.
+            with contextlib.suppress(JobFailedError), self._use(network, deadline_unix_s) as (session, _):
+                session.list_jobs(limit=1)
+        with self._use(network, deadline_unix_s) as connection:
+            yield connection
+
+    @contextlib.contextmanager
+    def _use(self, network: Network, deadline_unix_s: float) -> Iterator[tuple[Any, Dispatcher]]:
+        if self._kept is None:
+            logout = contextlib.ExitStack()
+            self._kept = logout, *logout.enter_context(connect(network, deadline_unix_s))
+        (logout, session, dispatcher), self._kept = self._kept, None
+        with logout:
+            yield session, dispatcher
+            self._kept = logout.pop_all(), session, dispatcher
 
 
 def _derive_key(job: Job, roster: Roster) -> str:

@@ -25,6 +25,7 @@ from tests.support.flower_rig import until
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.inner_double import KEYS_IN_MEMORY, steal_key
 from tests.support.node_settings import set_settings
+from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import TERMS
 from tier_global.cli import task_starter
 from tier_global.cli.retries import JobSlots, Threads
@@ -37,7 +38,8 @@ from tier_global.node.lifecycle import TrackedTask
 
 
 @pytest.fixture
-def config(tmp_path: Path) -> NodeConfig:
+def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeConfig:
+    monkeypatch.setenv("PYTHONPATH", str(REPOSITORY))
     for name in ("node.key", "deployment.json"):
         (tmp_path / name).touch()
     file = set_settings(

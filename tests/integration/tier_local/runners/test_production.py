@@ -60,7 +60,7 @@ from tier_local.provisioning.provision import (
 from tier_local.runners import commands
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, get_running_pid, serve
-from tier_local.runners.production import connect
+from tier_local.runners.production import KeptLogin, connect
 from tier_local.site.final_models import iter_final_model
 from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.site.policy.schema import read_policy
@@ -258,6 +258,17 @@ def test_delivery_shares_its_standing_job_with_validation(federation: Federation
     before = list_jobs()
     commands.validate(network, *commands.describe_job("validate", spec, file), tmp_path)
     assert list_jobs() <= before
+
+
+def test_a_kept_login_is_reused_until_its_session_ends(federation: Federation) -> None:
+    network, login, sessions = Network.read(federation.network_file("deployed.json")), KeptLogin(), []
+    for must_end in (False, True, True):
+        with login.connect(network, time.time() + 60) as (session, _):
+            session.list_jobs()
+            sessions.append(session)
+        if must_end:
+            session.close()
+    assert sessions[0] is sessions[1] is not sessions[2]
 
 
 def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulator(
