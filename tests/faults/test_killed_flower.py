@@ -27,7 +27,11 @@ def kill_supernode(deployed: Consortium) -> None:
 
 
 def kill_message_handler(deployed: Consortium) -> None:
-    # The last process is the one handling a message, if there is any.
+    # Its worker, if it has one yet.
+    os.kill(deployed.rig.message_handler_pids(NODES[0].name)[:2][-1], signal.SIGKILL)
+
+
+def kill_inner_worker(deployed: Consortium) -> None:
     os.kill(deployed.rig.message_handler_pids(NODES[0].name)[-1], signal.SIGKILL)
 
 
@@ -36,8 +40,9 @@ VICTIMS = {
     "SuperLink": kill_superlink,
     "SuperNode": kill_supernode,
     "process of a message": kill_message_handler,
+    "process of a job": kill_inner_worker,
 }
-AT_THE_NODE = ("SuperNode", "process of a message")
+AT_THE_NODE = ("SuperNode", "process of a message", "process of a job")
 JOB_OF_PHASE = {"training": "train", "committing": "evaluate"}
 
 
