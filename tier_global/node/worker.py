@@ -160,6 +160,8 @@ def serve(connection: socket.socket, parent: int, prepare: Callable[[], tuple[ob
     while calls.peek(1):
         function, result_type = pickle.load(calls)  # noqa: S301
         connection.sendall(_run(function, get_backend, result_type).model_dump_json().encode() + b"\n")
+        # NVFlare leaves chunks of adapters in reference cycles, and an idle process never collects those.
+        gc.collect()
     # NVFlare's threads would delay an ordinary exit.
     os._exit(0)
 
