@@ -73,6 +73,13 @@ def run_demo(folder: Path | None = None) -> RunReport:
     return RunReport.model_validate_json(layout.report.read_bytes())
 
 
+def run_isolated(module: str, *arguments: str) -> None:
+    """Run a module of this package as root of new network and PID namespaces."""
+    run_process(
+        [*_ISOLATED, sys.executable, "-m", f"tests.bench.{module}", *arguments], os.environ | _ENVIRONMENT
+    )
+
+
 def run_process(command: list[str], environment: dict[str, str] | None = None) -> None:
     """Run a command, and show its output only if it fails or is interrupted."""
     with tempfile.TemporaryFile("w+") as log:
