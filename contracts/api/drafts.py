@@ -78,9 +78,10 @@ class TaskDraft(BaseModel):
 
     The kind `template` keeps the template's whole data section. Any model other than a causal language model
     needs it. `tolerance` and `min_improvement` are in nats, and default to the template's, if it has them.
-    An `early_stopping_rounds` of 0 turns early stopping off, which is the default with differential privacy.
+    An `early_stopping_rounds` of 0 turns early stopping off, which is the default with differential privacy,
+    and with the schedule `warmup_stable_decay`.
 
-    LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.0002,
+    LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.0001,
     because higher rates memorize records.
     """
 

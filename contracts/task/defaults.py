@@ -17,6 +17,8 @@ Settings = Mapping[str, Any]
 
 MAX_FREE_TEXT_RATE = 1e-4
 """The highest default for LoRA on free text. Twenty times this made a model repeat its records' secrets."""
+LANGUAGE_GRAD_NORM = 100.0
+"""Clips only outliers. The usual 1 shortens every batch's gradient, and most those with a rare label."""
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so a base model needs a higher learning rate."""
 MAX_DRAFTED_TOLERANCE_NATS = 0.4
@@ -166,6 +168,7 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
             # Otherwise micro-batches are left to each site.
             "micro_batch_size": _clip(shared_rows, 1, 4) if given.get("privacy") else None,
             "gradient_checkpointing": False,
+            "max_grad_norm": LANGUAGE_GRAD_NORM,
         },
         "aggregation": {"space": "updates" if can_average_updates(given) else "factors"},
         "compression": {"method": "quantized_delta"},

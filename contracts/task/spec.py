@@ -189,8 +189,8 @@ class TaskSpec(SpecModel):
             include={"initial_adapter_digest", "tolerance_micronats", "min_improvement_micronats"},
             exclude_none=True,
         )
-        if self.privacy is not None:
-            # The noise in the attested scores would stop the task at random.
+        # A stagnant round says little if scores have noise, or if a held learning rate has yet to fall.
+        if self.privacy is not None or self.training.schedule.shape == "warmup_stable_decay":
             own["early_stopping_rounds"] = 0
         if limits := list(filter(None, (self.training.schedule.rounds, self.max_rounds))):
             own["rounds"] = min(*limits, MAX_ROUNDS)

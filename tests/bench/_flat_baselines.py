@@ -12,6 +12,7 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write, locked_folder
 from contracts.digests import sha256_digest
+from contracts.task.defaults import LANGUAGE_GRAD_NORM
 from tests.bench._methods import iter_flat_rounds
 from tests.bench._runs import Result, evaluate, validate
 from tests.bench._size import TINY
@@ -30,10 +31,12 @@ class Baseline:
     Attributes:
         keeps_optimizer: Whether a hospital keeps AdamW's state between rounds.
         shapes: The schedules to choose from.
+        max_grad_norm: The norm to which gradients are clipped.
     """
 
     keeps_optimizer: bool
     shapes: Sequence[str]
+    max_grad_norm: float
 
     def measure(self, name: str, tasks: Sequence[Task]) -> tuple[list[Result], str]:
         """Tune on the first of a quick task's seeds; return every seed's result, and the chosen settings."""
@@ -50,13 +53,14 @@ class Baseline:
         return [self._run(name, task, shape, rate) for task in tasks], f"{shape} at {rate:g}"
 
     def _run(self, name: str, task: Task, shape: str, rate: float) -> Result:
-        optimizer = "kept" if self.keeps_optimizer else "fresh"
-        key = f"{name}, seed {task.spec.training.seed}, {optimizer} optimizer, {shape} at {rate:g}"
+        optimizer = f"{'kept' if self.keeps_optimizer else 'fresh'} optimizer, clip {self.max_grad_norm:g}"
+        key = f"{name}, seed {task.spec.training.seed}, {optimizer}, {shape} at {rate:g}"
         stored, inputs = _read_store().get(key, {}), _digest_inputs(task)
         if stored.pop("inputs", None) == inputs:
             return Result(**stored)
         schedule = {"shape": shape, "rounds": None if shape == "constant" else task.terms.rounds}
-        task = task.with_training(learning_rate=rate, schedule=schedule | {"restart_warmup_steps": 3})
+        schedule["restart_warmup_steps"] = 3
+        task = task.with_training(learning_rate=rate, schedule=schedule, max_grad_norm=self.max_grad_norm)
         rounds = iter_flat_rounds(task, keeps_optimizer=self.keeps_optimizer)
         result = evaluate(task, min(rounds, key=partial(validate, task)))
         sys.stderr.write(f"flat FedAvg, {key}: validation loss {result.validation_nats:.3f}\n")
@@ -69,8 +73,10 @@ class Baseline:
 
 
 BASELINES: Mapping[str, Baseline] = {
-    "flat": Baseline(keeps_optimizer=False, shapes=("constant", "cosine")),
-    "flat_same_optimizer": Baseline(keeps_optimizer=True, shapes=("warmup_stable_decay",)),
+    "flat": Baseline(keeps_optimizer=False, shapes=("constant", "cosine"), max_grad_norm=1.0),
+    "flat_same_optimizer": Baseline(
+        keeps_optimizer=True, shapes=("warmup_stable_decay",), max_grad_norm=LANGUAGE_GRAD_NORM
+    ),
 }
 """FedAvg as Flower's and NVFlare's examples run it, and with Collegium's optimizer and schedule."""
 

@@ -234,7 +234,7 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
     if not CLIP_NORM_RANGE[0] <= training.max_grad_norm <= CLIP_NORM_RANGE[1]:
         yield Risk(
             "extreme_clipping",
-            f"Gradients are clipped to {training.max_grad_norm:g}; 1 is usual. A tiny value lets the "
+            f"Gradients are clipped to {training.max_grad_norm:g}; 1 to 100 is usual. A tiny value lets the "
             "server turn an update back into gradients, and a huge one lets one record dominate.",
         )
     if training.adam_epsilon > MAX_ADAM_EPSILON:

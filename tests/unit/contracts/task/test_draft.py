@@ -145,9 +145,9 @@ def test_an_invalid_key_is_named(change: dict[str, Any], key: str) -> None:
         Draft.parse(CHAT.settings | change).to_spec()
 
 
-def test_early_stopping_is_a_term_in_nats_and_off_with_noise() -> None:
-    own = CHAT.update({"min_improvement": 0.0014})
+def test_early_stopping_is_a_term_in_nats_and_off_with_noise_or_a_held_rate() -> None:
+    own = CHAT.update({"min_improvement": 0.0014, "training": {"schedule": {"shape": "cosine"}}})
     changed = own.update({"terms": {"early_stopping_rounds": 3, "min_improvement": 0.02}})
-    terms = [each.to_terms(each.to_spec()) for each in (own, changed, PRIVATE)]
+    terms = [each.to_terms(each.to_spec()) for each in (own, changed, PRIVATE, CHAT)]
     rules = [(each.early_stopping_rounds, each.min_improvement_micronats) for each in terms]
-    assert rules == [(2, 1_400), (3, 20_000), (0, 5_000)]
+    assert rules == [(2, 1_400), (3, 20_000), (0, 5_000), (0, 5_000)]

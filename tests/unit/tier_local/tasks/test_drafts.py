@@ -58,7 +58,6 @@ def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path:
     spec = make_draft(tmp_path, rows)
     assert isinstance(spec.data, ChoicesData)
     assert (spec.data.labels, spec.data.system) == (('no "\x7f', "yes"), SYSTEM)
-    assert spec.default_terms["early_stopping_rounds"] == 2
     # Even the longest prompt fits.
     assert spec.data.max_tokens % 64 == 0
     assert 128 <= spec.data.max_tokens <= 256
