@@ -17,7 +17,7 @@ Example:
 from collegium._facade import Facade
 
 # Not read from the package metadata, which a sandbox can hide and an upgrade changes under running code.
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 _exports = Facade(__name__, __file__)
 __getattr__, __dir__ = _exports.load, _exports.list_names

@@ -66,7 +66,7 @@ class Format:
         return version.endswith(self.label(""))
 
 
-TASK_SPEC = Format("task", 2)
+TASK_SPEC = Format("task", 3)
 POLICY = Format("policy", 2)
 HUB_SETTINGS = Format("hub-settings", 1)
 NODE_SETTINGS = Format("node-settings", 1)

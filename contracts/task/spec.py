@@ -50,7 +50,7 @@ class TaskSpec(SpecModel):
         ```
     """
 
-    schema_version: Literal["collegium.task/2"] = Field(alias="schema")
+    schema_version: Literal["collegium.task/2", "collegium.task/3"] = Field(alias="schema")
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
     """A one-line description of what the model is for."""
