@@ -31,7 +31,7 @@ from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.kinds.language.activation_cache import ActivationCache
 from tier_local.kinds.language.encoding import Example
 
-_BLOCKS = [1] if TINY else [28, 29]
+_BLOCKS = 1 if TINY else 2
 _TRAINING, _HELDOUT = (20, 12) if TINY else (200, 30)
 """Records per hospital, for sentiment and MedQuAD."""
 _SENTIMENT_SHARES = (0.7, 0.22, 0.08)
@@ -47,9 +47,15 @@ def build_quick_task(name: str, seed: int, changes: Settings) -> Task:
     rows = [row | {"site": str(file)} for file in sorted(folder.rglob(TRAINING_FILE)) for row in _read(file)]
     model = str(collegium.Task.load(PROFILE.draft).spec.base_model.source)
     draft = collegium.draft(
-        rows, model, site_column="site", one_row_per_person=True, model_cache=add_model(), warn=lambda _: None
+        rows,
+        model,
+        blocks=_BLOCKS,
+        site_column="site",
+        one_row_per_person=True,
+        model_cache=add_model(),
+        warn=lambda _: None,
     )
-    draft = draft.update(adapter={"layers_to_transform": _BLOCKS}, training={"seed": seed}).update(**own)
+    draft = draft.update(training={"seed": seed}).update(**own)
     built = draft.update(**({"rounds": 1} if TINY else {})).update(**changes).build(folder)
     terms = built.terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
     return Task(built.spec, folder, add_model(), terms)

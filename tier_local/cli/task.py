@@ -82,6 +82,9 @@ def draft(
     robust: Annotated[
         bool, typer.Option("--robust", help="Leave outlying proposals out. Only for similar networks.")
     ] = False,
+    blocks: Annotated[
+        int | None, typer.Option(help="Adapt only this many top blocks of a language model, which is faster.")
+    ] = None,
     freeze_a: Annotated[
         bool, typer.Option("--freeze-a", help="Train only LoRA's B; use it with --public-texts.")
     ] = False,
@@ -137,6 +140,7 @@ def draft(
         delta=delta,
         secure_aggregation=secure_aggregation,
         robust=robust,
+        blocks=blocks,
         freeze_a=freeze_a,
         public_texts=public_texts,
         start_from=start_from,

@@ -187,6 +187,7 @@ class DraftRequest:
         is_private: Whether the task will have differential privacy.
         one_row_per_person: Whether the user has stated that no person has two rows.
         max_tokens: The length of a language model's examples, if the user has chosen it.
+        blocks: The number of a causal language model's top blocks to adapt; None for all.
         dictionary: The keys of the data dictionary that the user has chosen, by column.
         subgroups: The user's entries of `data.subgroups`. An empty one gets the sample's categories.
     """
@@ -200,6 +201,7 @@ class DraftRequest:
     is_private: bool = False
     one_row_per_person: bool = False
     max_tokens: int | None = None
+    blocks: int | None = None
     dictionary: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     subgroups: Mapping[str, dict[str, Any]] = field(default_factory=dict)
 

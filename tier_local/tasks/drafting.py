@@ -74,6 +74,7 @@ def draft(
     delta: float | None = None,
     secure_aggregation: bool = False,
     robust: bool = False,
+    blocks: int | None = None,
     freeze_a: bool = False,
     public_texts: str | Path | None = None,
     start_from: str | Path | None = None,
@@ -112,6 +113,8 @@ def draft(
         secure_aggregation: Show each network's server only sums.
         robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
             learns little from a network with unusual patients.
+        blocks: Adapt only this many top blocks of a causal language model, at a higher learning rate. That is
+            much faster, but learns less. Default: all.
         freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
         start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
@@ -143,6 +146,8 @@ def draft(
     """
     if flockit and (start_from or freeze_a or kind):
         raise InvalidInputError("--flockit chooses the adapter, so omit --start-from, --freeze-a and --kind")
+    if blocks is not None and (flockit or start_from or freeze_a or kind):
+        raise InvalidInputError("--blocks conflicts with --flockit, --start-from, --freeze-a and --kind")
     entries, groups = load_tables(dictionary, "the dictionary"), _parse_subgroups(subgroups)
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
@@ -220,6 +225,7 @@ def draft(
             epsilon is not None,
             one_row_per_person,
             max_tokens=config.values.cutoff_len if config else None,
+            blocks=blocks,
             dictionary=entries,
             subgroups=groups,
         )

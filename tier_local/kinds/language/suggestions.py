@@ -163,11 +163,25 @@ def suggest_settings(request: DraftRequest) -> Settings:
             "gradient_checkpointing": preset.gradient_checkpointing,
         },
     }
+    if request.blocks is not None:
+        return merge_settings(settings, _adapt_top_blocks(model, request.blocks))
     if not request.freeze_a:
         return settings
     block, name, inputs = find_last_linear_layer(model)
     adapter = {"rank": min(256, inputs // 2), "target_modules": [name], "layers_to_transform": [block]}
     return merge_settings(settings, {"adapter": adapter | {"freeze_a": True}})
+
+
+def _adapt_top_blocks(model: Path, count: int) -> Settings:
+    total = load_config(model).get_text_config().num_hidden_layers
+    if type(count) is not int or not 1 <= count <= total:
+        raise InvalidInputError(f"--blocks must be from 1 to the model's {total}, not {count!r}")
+    # Every adapted block adds to the effect of a step. The cube root fits SmolLM2's rates for 2 to 30 blocks.
+    rate = recommend_learning_rate(model) * (total / count) ** (1 / 3)
+    return {
+        "adapter": {"layers_to_transform": list(range(total - count, total))},
+        "training": {"learning_rate": float(f"{rate:.2g}")},
+    }
 
 
 def _assume_chats(model: Path) -> Settings:

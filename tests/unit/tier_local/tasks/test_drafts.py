@@ -14,6 +14,7 @@ from transformers import LlamaConfig
 import collegium
 from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
+from contracts.task.defaults import MAX_FREE_TEXT_RATE
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
@@ -28,7 +29,12 @@ SYSTEM = 'Be "brief".\nAnd right.'
 
 
 def make_draft(
-    folder: Path, rows: list[Any], template: str | None = None, positions: int = 512, **options: Any
+    folder: Path,
+    rows: list[Any],
+    template: str | None = None,
+    positions: int = 512,
+    blocks: int | None = None,
+    **options: Any,
 ) -> TaskSpec:
     """Return the draft for the tiny Llama, after saving and loading it."""
     random_llama.write(folder / "model")
@@ -43,9 +49,9 @@ def make_draft(
         patch("tier_local.models.model_cache.fetch_for_draft", return_value=(source, folder / "model")),
         patch("tier_local.kinds.language.suggestions.load_tokenizer", return_value=tokenizer),
     ):
-        collegium.draft(folder / "records", "model", one_row_per_person=True, options=options).save(
-            folder / "task.toml"
-        )
+        collegium.draft(
+            folder / "records", "model", one_row_per_person=True, blocks=blocks, options=options
+        ).save(folder / "task.toml")
     assert "Smith" not in (folder / "task.toml").read_text()
     return Task.load(folder / "task.toml").spec
 
@@ -224,6 +230,18 @@ def test_mask_buffer_does_not_count_towards_model_size(tmp_path: Path) -> None:
     weights = load_file(tmp_path / "model.safetensors")
     save_file(weights | {"h.0.attn.bias": np.ones((1, 1, 64, 64))}, tmp_path / "model.safetensors")
     assert count_parameters(tmp_path) == parameters
+
+
+def test_fewer_blocks_get_a_higher_rate_unless_they_learn_free_text(tmp_path: Path) -> None:
+    labelled = [{"question": f"{number}?", "answer": "yes" if number % 2 else "no"} for number in range(40)]
+    whole, top = (make_draft(tmp_path, labelled, blocks=blocks) for blocks in (None, 1))
+    assert (whole.adapter.layers_to_transform, top.adapter.layers_to_transform) == ("all", (3,))
+    assert top.training.learning_rate > whole.training.learning_rate
+    texts = [{"question": f"{number}?", "answer": f"It is {number}."} for number in range(40)]
+    assert make_draft(tmp_path, texts, blocks=1).training.learning_rate == MAX_FREE_TEXT_RATE
+    for blocks in (0, 5):
+        with pytest.raises(InvalidInputError):
+            make_draft(tmp_path, labelled, blocks=blocks)
 
 
 def test_larger_models_get_lower_learning_rates() -> None:
