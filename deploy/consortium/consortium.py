@@ -13,7 +13,7 @@ from contracts.task.parent import Parent, read_parent
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
 from deploy.consortium.relaxed_rules import list_relaxed_policy, list_relaxed_terms
-from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, read_records
+from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, count_lines, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.network import Network
@@ -146,6 +146,10 @@ class Consortium:
         return {
             site: read_policy(self.layout.policy_file(network, site)) for site in self.data_folders[network]
         }
+
+    def count_training_records(self, network: str, site: str) -> int:
+        """Count the lines of a hospital's training file."""
+        return count_lines(self.data_folders[network][site] / TRAINING_FILE)
 
     def describe_consent(self) -> str:
         """Say what the hospitals granted the task, and whether they had to waive differential privacy."""

@@ -17,7 +17,7 @@ from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
 from deploy.consortium.poison import POISONING_BACKEND
 from tier_local.data.mapping import TomlSource
-from tier_local.data.records import TRAINING_FILE, count_lines
+from tier_local.data.records import TRAINING_FILE
 from tier_local.data.tables import DataSource
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.results import FEDERATED
@@ -295,14 +295,14 @@ def _require_daily_limits(consortium: Consortium, *, deployed: bool) -> None:
     ]
     for network, folders in networks.items():
         policies = consortium.read_policies(network)
-        for site, folder in folders.items():
+        for site in folders:
             if daily := find_exceeded_daily_limit(
                 policies[site],
                 spec,
                 trainings=sum(network in proposers for proposers, _ in draws),
                 votes=sum(network in voters for _, voters in draws),
                 proposers=min(terms.proposers, len(networks)),
-                records=count_lines(folder / TRAINING_FILE),
+                records=consortium.count_training_records(network, site),
             ):
                 raise InvalidInputError(
                     f"{daily.setting} is {daily.limit:,} at {network}/{site}, but {terms.rounds} round(s) "
