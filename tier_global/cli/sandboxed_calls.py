@@ -88,7 +88,8 @@ def _launch(config: NodeConfig, connection: socket.socket) -> Iterator[None]:
         process = forking.popen(
             [sys.executable, "-P", "-m", __name__, str(config.file), str(os.getpid())],
             stdin=connection.fileno(),
-            env=os.environ | {"TMPDIR": scratch},
+            # OpenBLAS would start threads when NumPy is imported, before there is a sandbox.
+            env=os.environ | {"TMPDIR": scratch, "OPENBLAS_NUM_THREADS": "1"},
             start_new_session=True,
         )
         try:
@@ -101,6 +102,8 @@ def _prepare(settings_file: Path) -> tuple[InnerBackend, Path]:
     try:
         config = NodeConfig.load(settings_file)
         backend = load_inner_backend(config)
+        if len(os.listdir("/proc/self/task")) > 1:
+            raise SandboxError("loading inner_backend has started a thread, which no sandbox would restrict")
         enter_sandbox(build_node_sandbox(config, Path(tempfile.gettempdir())))
     except (SetupError, SandboxError) as error:
         raise InnerJobError(str(error)) from error

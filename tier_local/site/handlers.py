@@ -87,6 +87,9 @@ def handle_request(
             reply = policy.refuse(request, error) if permit is None else permit.fail(error)
         if is_failure(reply):
             cache.free()
+            if permit is not None:
+                # The residual of an update that was not released must not leave with the next one.
+                cache.encoders.pop(permit.site.data_folder, None)
     return reply
 
 
@@ -156,29 +159,33 @@ class _Handlers:
             # Refuse forged keys before any budget is spent. The pins are read again after the work.
             self._join_swarm(request, adapters)
         self.cache.advance(permit.site, request)
-        encoder = self._select_encoder(request) if compresses_inner_rounds(permit.spec) else None
+        version = permit.read_data_version() if compresses_inner_rounds(permit.spec) else None
         model = load_model(permit, self.cache, start, progress)
         trainer = Trainer(
             permit, model, start, permit.records(model.kind, self.cache.records, start), progress
         )
         update = trainer.run(self.cache)
         model.log_incidents(permit.site)
-        if encoder is not None:
-            return replace(update, delta=encoder.encode(start, update.adapter))
+        if version is not None:
+            return replace(update, delta=self._select_encoder(request, version).encode(start, update.adapter))
         if is_swarm:
             swarm = self._join_swarm(request, adapters)
             return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
         return self._hold(update, adapters) if training.secure_aggregation else update
 
-    def _select_encoder(self, request: Train) -> DeltaEncoder:
+    def _select_encoder(self, request: Train, version: str) -> DeltaEncoder:
         """Return the round's encoder, or a new one if its residual could stem from a withdrawn record.
 
         No checkpoint holds the residual. A retry replays the round from its start, which recomputes it.
+
+        Args:
+            request: The request whose training has just ended.
+            version: The version of the records before it began.
         """
         permit, number = self.permit, request.inner_round.number
-        folder, version = permit.site.data_folder, permit.read_data_version()
+        folder = permit.site.data_folder
         earlier_version, encoder = self.cache.encoders.pop(folder, (None, None))
-        if encoder is None or number == 1 or earlier_version != version:
+        if encoder is None or number == 1 or earlier_version != permit.read_data_version():
             encoder = DeltaEncoder(permit.spec, permit.site.work_folder)
         if number < permit.spec.training.inner_rounds:
             self.cache.encoders[folder] = version, encoder

@@ -154,7 +154,7 @@ class FlockitConfig:
                 "gradient_checkpointing": values.proposer_train_gradient_checkpointing,
                 "schedule": {
                     "shape": values.proposer_train_lr_scheduler_type,
-                    # FLockit starts a new optimizer, and so warms up, in every round.
+                    # FLockit warms up each new optimizer.
                     "restart_warmup_steps": values.proposer_train_warmup_steps,
                 },
             },
@@ -200,7 +200,7 @@ class FlockitConfig:
         if values.proposer_train_lr_scheduler_type not in (None, "constant", "linear", "cosine"):
             yield "proposer_train_lr_scheduler_type", "the schedule is constant, linear or cosine"
         if (values.proposer_train_warmup_steps or 0) > _MAX_RESTART_WARMUP_STEPS:
-            yield "proposer_train_warmup_steps", f"a round has at most {_MAX_RESTART_WARMUP_STEPS}"
+            yield "proposer_train_warmup_steps", f"an optimizer has at most {_MAX_RESTART_WARMUP_STEPS}"
         if context_length and (values.cutoff_len or 0) > context_length:
             yield "cutoff_len", f"the base model's context has {context_length} tokens"
         if settings.get("privacy"):

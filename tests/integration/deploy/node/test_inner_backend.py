@@ -109,6 +109,18 @@ def test_a_sandboxed_call_finds_the_key_neither_in_memory_nor_on_disk(config: No
     assert "PermissionError" in failure.value.detail
 
 
+def test_a_worker_has_no_thread_outside_its_sandbox(
+    config: NodeConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OMP_NUM_THREADS", "2")
+    monkeypatch.setenv("OPENBLAS_NUM_THREADS", "2")
+    with closing(NetworkQuery(config)) as query:
+        query.status()
+        (worker,) = (each for each in psutil.Process().children() if str(config.file) in each.cmdline())
+        statuses = [file.read_text() for file in Path(f"/proc/{worker.pid}/task").glob("*/status")]
+    assert {each.partition("NoNewPrivs:")[2].split()[0] for each in statuses} == {"1"}
+
+
 def test_a_task_is_signed_during_a_count_and_another_tasks_dry_run(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -180,14 +180,22 @@ def test_site_trains_only_from_the_start_that_the_server_names(
     assert is_failure(reply) != has_true_digest
 
 
+def withdraw_while_model_loads(site: TrainingSite) -> None:
+    def select_limits(_: object) -> None:
+        site.withdraw_first_record()
+
+    site.cache.select_limits = select_limits
+
+
 @pytest.mark.parametrize(
     ("between", "inner_round", "has_residual"),
     [
         (lambda site: site.cache.free(), 2, True),
         (TrainingSite.withdraw_first_record, 2, False),
+        (withdraw_while_model_loads, 2, False),
         (lambda site: None, 1, False),
     ],
-    ids=["idle timeout", "withdrawal", "retry"],
+    ids=["idle timeout", "withdrawal", "late withdrawal", "retry"],
 )
 def test_residual_lasts_for_the_round_unless_a_record_is_withdrawn(
     world: LocalWorld,
