@@ -59,7 +59,7 @@ class FileReference(_StrictModel):
     owner_cell: str
     reference: str
     window: Annotated[int, Field(ge=1)] = 1
-    """How many of its chunks a receiver may have in flight."""
+    """Maximum number of its chunks that a receiver may have in flight."""
 
 
 class JobHeader(_StrictModel):

@@ -77,7 +77,7 @@ def _measure_bytes() -> Iterator[Row]:
     counts = (file.read_text().split() for file in consortium.layout.folder.rglob("bytes.txt"))
     ours_bytes = sum(int(each) for lines in counts for each in lines) / (_LANGUAGE_NETWORKS * rounds)
     flat_bytes = 2 * spec.manifest.file_bytes
-    most_bytes = (
+    max_bytes = (
         ours_bytes
         + count_hospital_bytes(spec, MAX_PROPOSERS)
         - count_hospital_bytes(spec, _LANGUAGE_NETWORKS)
@@ -86,7 +86,7 @@ def _measure_bytes() -> Iterator[Row]:
         f"all files on a hospital's link, with the first parent and the proposals of {_LANGUAGE_NETWORKS} "
         f"networks, in {rounds} rounds of {spec.training.inner_rounds} inner rounds of an unedited draft: "
         f"{ours_bytes / 1e6:.2f} MB per round, against two adapters ({flat_bytes / 1e6:.2f} MB); calculated "
-        f"for {MAX_PROPOSERS} networks: {most_bytes / flat_bytes:.2f}"
+        f"for {MAX_PROPOSERS} networks: {max_bytes / flat_bytes:.2f}"
     )
     yield Row.at_most("wan.hospital_bytes_vs_flat", ours_bytes / flat_bytes, "×", 1.5, how)
 

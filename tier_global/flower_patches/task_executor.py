@@ -135,7 +135,7 @@ class TaskHandler:
     build_sandbox: Callable[[], Sandbox]
     """Called for every task, because the files that it names may have been replaced."""
     idle_timeout_s: float = 0.0
-    """How long a worker waits for another task. With 0, each task has a process of its own."""
+    """Idle timeout of a worker. With 0, each task has a process of its own."""
 
 
 @stands_in_for("flwr.supercore.superexec.run_superexec", "6b4855d76940")

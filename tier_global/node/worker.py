@@ -27,7 +27,7 @@ from collegium.system.processes import die_with_parent
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError
 
 PING_TIMEOUT_S = 5.0
-"""How long an idle worker may take to respond before it is replaced."""
+"""Timeout for an idle worker's response, after which it is replaced."""
 _MAX_REPLY_BYTES = 1 << 20
 _RULE_NAME = re.compile(r"[a-z_]{1,40}")
 _NICENESS_INCREMENT = 5
