@@ -29,6 +29,7 @@ import tempfile
 import threading
 import time
 import traceback
+import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
@@ -228,6 +229,9 @@ def _serve(connection: socket.socket) -> NoReturn:
         _reset_signal_handlers()
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         _set_title([_SERVER_TITLE])
+        # A fork must not clean up what it only inherits. PyTorch's finalizers would also delay every exit.
+        for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined]
+            finalizer.atexit = False
         while descriptors := socket.recv_fds(connection, 1, 4)[1]:
             if (intermediate := os.fork()) == 0:
                 connection.close()

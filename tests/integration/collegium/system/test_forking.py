@@ -76,6 +76,16 @@ def test_a_fork_ends_as_the_interpreter_would(tmp_path: Path, code: str) -> None
     assert forked.stderr.splitlines()[-1:] == plain.stderr.splitlines()[-1:]
 
 
+def test_a_fork_runs_its_own_finalizers_but_not_those_that_it_inherits(tmp_path: Path) -> None:
+    finalize = "import sys, weakref; weakref.finalize(sys, print, __file__.rpartition('/')[2])"
+    outer = f"""{finalize}
+from collegium.system import forking
+forking.keep_fork_server()
+forking.popen({write_module(tmp_path, "inner", finalize)}).wait()
+"""
+    assert run(tmp_path, write_module(tmp_path, "outer", outer)).stdout.split() == [b"inner.py", b"outer.py"]
+
+
 def test_a_process_tree_finds_and_kills_a_fork(tmp_path: Path) -> None:
     command = write_module(tmp_path, "sleeper", "import time; time.sleep(600)")
     with ProcessTree() as tree:
