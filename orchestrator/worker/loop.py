@@ -281,7 +281,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
             settings.notify, database, clock, settings.effective_url, stuck_after_s
         ),
         # Only an iteration renews the lease.
-        idle=IdleSchedule(database, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
+        idle=IdleSchedule(database, reader.head, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )
 
 

@@ -4,6 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -158,14 +159,16 @@ def test_worker_sleeps_for_the_poll_interval_unless_a_round_advanced(
 
 def test_idle_worker_skips_iterations_until_its_interval_ends_or_work_arrives(rig: Rig) -> None:
     rig.step()
-    now_s, interval_s = 0.0, 10 * IDLE_AFTER_S
-    schedule = IdleSchedule(rig.database, interval_s, lambda: now_s)
+    now_s, interval_s, head = 0.0, 10 * IDLE_AFTER_S, rig.worker.indexer.reader.head()
+    schedule = IdleSchedule(rig.database, lambda: head, interval_s, lambda: now_s)
 
     def poll_twice() -> list[bool]:
         return [schedule.is_due(), schedule.is_due()]
 
-    assert poll_twice() == [True, True]
-    now_s += IDLE_AFTER_S
+    assert poll_twice() == [True, False]
+    head = replace(head, number=head.number + 1)
+    assert poll_twice() == [True, False]
+    now_s, head = now_s + IDLE_AFTER_S, replace(head, number=head.number + 1)
     assert poll_twice() == [False, False]
     now_s += interval_s
     assert poll_twice() == [True, False]
