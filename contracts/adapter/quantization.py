@@ -31,8 +31,8 @@ MIN_SCALE, MAX_SCALE = 2.0**-100, 2.0**100
 """Limits of a nonzero scale. Within them, a decoded difference is neither subnormal nor infinite."""
 
 _BLOCK_VALUES = 256
-_CHUNK_BLOCKS = 1024
-"""Blocks that are processed at a time, which limits the size of temporary arrays."""
+_CHUNK_BLOCKS = 256
+"""Blocks that are processed at a time, so that temporary arrays fit into a core's cache."""
 _MAX_RANK = 512
 _MAX_AXES = 255
 """Limit on the principal axes kept. With more, the strongest would need over 8 bits and overflow a uint8."""
@@ -124,7 +124,7 @@ class BlockCodec:
         for values, scales_G, planes_PY in self._iter_chunks(code):
             delta_GV = np.subtract(after[values], before[values], dtype=np.float64).reshape(len(scales_G), -1)
             levels_GV = _quantize(delta_GV, self._bits)
-            scales_G[:] = _fit_scales(np.square(delta_GV).sum(axis=1), (levels_GV * delta_GV).sum(axis=1))
+            scales_G[:] = _fit_scales(_dot_rows(delta_GV, delta_GV), _dot_rows(levels_GV, delta_GV))
             planes_PY[:] = _pack(levels_GV.reshape(-1), self._bits)
             release_pages(before)
             release_pages(after)
@@ -208,11 +208,17 @@ def _count_axes_bytes(rank: int, columns: int, bits_K: tuple[int, ...]) -> int:
 
 def _quantize(rows: NDArray[np.float64], bits: int) -> NDArray[np.float64]:
     """Return levels that are roughly proportional to the values along the last axis."""
-    magnitudes, count = np.abs(rows), 1 << (bits - 1)
-    steps = _STEP_BY_BITS[bits] * np.sqrt(np.square(rows).mean(axis=-1, keepdims=True))
-    indices = np.minimum(np.floor(magnitudes / np.where(steps > 0, steps, 1.0)), count - 1)
-    levels: NDArray[np.float64] = np.where(rows < 0, -1.0, 1.0) * (2 * indices + 1)
-    return levels
+    steps = _STEP_BY_BITS[bits] * np.sqrt(_dot_rows(rows, rows) / rows.shape[-1])[..., None]
+    # In place, because every inner round passes each of an adapter's values through here.
+    levels: NDArray[np.float64] = rows / np.where(steps > 0, steps, 1.0)
+    np.floor(levels, out=levels)
+    levels *= 2
+    levels += 1
+    return levels.clip(1 - (1 << bits), (1 << bits) - 1, out=levels)
+
+
+def _dot_rows(left: NDArray[np.float64], right: NDArray[np.float64]) -> NDArray[np.float64]:
+    return np.asarray(np.einsum("...v,...v->...", left, right))
 
 
 def _fit_scales(squared_norms: NDArray[np.float64], products: NDArray[np.float64]) -> NDArray[np.float32]:
@@ -224,7 +230,7 @@ def _fit_scales(squared_norms: NDArray[np.float64], products: NDArray[np.float64
 
 def _pack(levels: NDArray[np.float64], bits: int) -> ByteArray:
     """Return the (P, Y) bit planes of a row of levels, least significant first."""
-    unsigned = ((levels + ((1 << bits) - 1)) / 2).astype(np.uint8)
+    unsigned = ((levels.astype(np.int16) + ((1 << bits) - 1)) >> 1).astype(np.uint8)
     return np.stack([np.packbits(unsigned & (1 << plane), bitorder="little") for plane in range(bits)])
 
 

@@ -5,7 +5,7 @@ Each task has one folder. A subfolder for its latest round has two files per inn
 * `N.json`, the receipt, says that the steps were charged, and counts the retries. The network's server can
   observe budgets, so a receipt never depends on a record's content or on how training went.
 * `N.checkpoint` holds the training state, and finally the result: a line of JSON, some safetensors files, and
-  the SHA-256 of all that.
+  the CRC-32 of all that.
 
 Beside it, `ROUND-N.optimizer` holds AdamW's state after an inner round, in the same format. Training
 continues from the latest earlier one, if that is from exactly the same examples. Two are kept: the latest,
@@ -15,14 +15,15 @@ Checkpoints hold no records, but may hold updates without noise. Failing to stor
 fails the work. See ADR 0084.
 """
 
-import hashlib
 import json
 import os
 import re
 import shutil
 import time
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import reduce
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -30,9 +31,9 @@ from typing import Any
 from pydantic import BaseModel
 
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, locked_folder
-from contracts.adapter.manifest import Tensors
-from contracts.buffers import map_file
-from contracts.digests import digest_chunks, format_digest, sha256_digest
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.buffers import map_file, split_buffer
+from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.files import list_newest_first
@@ -48,7 +49,7 @@ MAX_TASKS = 4
 MAX_AGE_S = 7 * 86_400
 _RESERVED_BYTES, _RESERVED_ADAPTERS = 256 << 20, 4
 """Disk space that a checkpoint leaves free, for the egress log and for adapters in transit."""
-_ALIGNMENT_BYTES, _DIGEST_BYTES = 8, 32
+_ALIGNMENT_BYTES, _CHECKSUM_BYTES = 8, 4
 _FORMAT = "collegium.checkpoint/4"
 _OPTIMIZER_NAME = re.compile(r"([0-9]+)-([0-9]+)\.optimizer")
 
@@ -216,8 +217,8 @@ class RoundCheckpoints:
         try:
             with path.open("rb") as file:
                 data = map_file(file)
-                body, digest = data[:-_DIGEST_BYTES], bytes(data[-_DIGEST_BYTES:])
-                if not body or sha256_digest(body) != format_digest(digest):
+                body, checksum = data[:-_CHECKSUM_BYTES], int.from_bytes(data[-_CHECKSUM_BYTES:])
+                if not body or reduce(_update_checksum, split_buffer(body), 0) != checksum:
                     raise ValueError("its checksum is wrong")
                 header = json.loads(line := file.readline())
             if header["examples"] == self._examples_digest:
@@ -244,12 +245,12 @@ class RoundCheckpoints:
                 return
             if shutil.disk_usage(self._folder).free < needed_bytes:
                 raise OSError(f"{needed_bytes >> 20} MiB of free disk space are needed")
-            checksum = hashlib.sha256()
+            checksum = 0
             with atomic_writer(path, is_private=True) as file:
                 for chunk in chain([line], *map(self._manifest.iter_chunks, tensors)):
-                    checksum.update(chunk)
+                    checksum = _update_checksum(checksum, chunk)
                     file.write(chunk)
-                file.write(checksum.digest())
+                file.write(checksum.to_bytes(_CHECKSUM_BYTES))
 
     @contextmanager
     def _logging_errors(self) -> Iterator[None]:
@@ -270,6 +271,11 @@ def delete_checkpoints(state_folder: Path, task_digest: str = "") -> None:
         with locked_folder(root):
             for folder in root.glob(f"{task_digest}*"):
                 shutil.rmtree(folder)
+
+
+def _update_checksum(checksum: int, chunk: Buffer) -> int:
+    # It only has to detect damage. SHA-256 can take longer than a large adapter's transfer.
+    return zlib.crc32(chunk, checksum)
 
 
 def _has_expired(folder: Path) -> bool:
