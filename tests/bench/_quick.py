@@ -17,10 +17,11 @@ from typing import TypeVar
 from contracts.task.defaults import Settings
 from tests.bench._flat_baselines import BASELINES
 from tests.bench._methods import train_federated
-from tests.bench._quick_tasks import QUICK_TASKS, build_quick_task, store_activations
+from tests.bench._quick_tasks import QUICK_TASKS, build_quick_task
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._runs import Result, measure
 from tests.bench._scenarios import SEEDS
+from tests.bench._shortcuts import take_shortcuts
 from tests.bench._tasks import add_model, make_scratch_folder
 
 T = TypeVar("T")
@@ -66,13 +67,13 @@ def _simulate(changes: Settings) -> Runs:
 
 
 def _measure(changes: Settings, name: str, seed: int) -> Result:
-    with store_activations(task := build_quick_task(name, seed, changes)):
+    with take_shortcuts(task := build_quick_task(name, seed, changes)):
         return measure(train_federated, task)
 
 
 def _measure_baseline(baseline: str, name: str) -> tuple[list[Result], str]:
     tasks = [build_quick_task(name, seed, {}) for seed in SEEDS]
-    with store_activations(tasks[0]):
+    with take_shortcuts(tasks[0]):
         return BASELINES[baseline].measure(name, tasks)
 
 

@@ -1,42 +1,28 @@
-"""The three tasks of `learning.quick`: drafts for SmolLM2-135M that adapt only its top two blocks.
-
-The blocks below give a record the same activations in every run, so those are computed once and kept on disk.
-"""
+"""The three tasks of `learning.quick`: drafts for SmolLM2-135M that adapt only its top two blocks."""
 
 import gzip
 import json
 import random
 import re
-import sqlite3
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import Any
-from unittest.mock import patch
 
-import numpy as np
-import torch
-
-import collegium
-from contracts.task.defaults import Settings
+from contracts.task.defaults import Settings, merge_settings
 from deploy.demo import icd10, profile, toy_data
 from tests.bench._datasets import read_rows
 from tests.bench._medquad import find_medquad
 from tests.bench._size import TINY
-from tests.bench._tasks import PROFILE, TEST_FILE, Task, add_model, make_scratch_folder
+from tests.bench._tasks import PROFILE, TEST_FILE, Task, draft_task, make_scratch_folder
 from tests.support.kind_data import Rows
 from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
-from tier_local.kinds.language.activation_cache import ActivationCache
-from tier_local.kinds.language.encoding import Example
 
 _BLOCKS = 1 if TINY else 2
 _TRAINING, _HELDOUT = (20, 12) if TINY else (200, 30)
 """Records per hospital, for sentiment and MedQuAD."""
 _SENTIMENT_SHARES = (0.7, 0.22, 0.08)
 _MAX_ANSWER_CHARS = 90
-_STORE = Path("var/bench/activations.sqlite")
 
 
 def build_quick_task(name: str, seed: int, changes: Settings) -> Task:
@@ -44,21 +30,7 @@ def build_quick_task(name: str, seed: int, changes: Settings) -> Task:
     folder = make_scratch_folder()
     own = QUICK_TASKS[name](folder / "data")
     _shuffle_records(folder / "data", random.Random(seed))
-    rows = [row | {"site": str(file)} for file in sorted(folder.rglob(TRAINING_FILE)) for row in _read(file)]
-    model = str(collegium.Task.load(PROFILE.draft).spec.base_model.source)
-    draft = collegium.draft(
-        rows,
-        model,
-        blocks=_BLOCKS,
-        site_column="site",
-        one_row_per_person=True,
-        model_cache=add_model(),
-        warn=lambda _: None,
-    )
-    draft = draft.update(training={"seed": seed}).update(**own)
-    built = draft.update(**({"rounds": 1} if TINY else {})).update(**changes).build(folder)
-    terms = built.terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
-    return Task(built.spec, folder, add_model(), terms)
+    return draft_task(folder, _BLOCKS, seed, merge_settings({**own, "rounds": 1} if TINY else own, changes))
 
 
 def _shuffle_records(folder: Path, order: random.Random) -> None:
@@ -108,7 +80,8 @@ def _write_medquad(folder: Path) -> Settings:
             raise ValueError("set DATA to the folder that holds `medquad`")
         institutes = sorted(map(_read_short_answers, sorted(source.glob("*.jsonl.gz"))), key=len)[-6:]
     pools = [random.Random(0).sample(each, len(each)) for each in institutes]
-    hospitals = [each[_HELDOUT:][: _TRAINING + _HELDOUT] for each in pools]
+    # Half the records, because the head scores the whole vocabulary for every token of an answer.
+    hospitals = [each[_HELDOUT:][: _TRAINING // 2 + _HELDOUT] for each in pools]
     _write_networks(folder, hospitals, [row for each in pools for row in each[:_HELDOUT]])
     return {"rounds": 2}
 
@@ -151,32 +124,3 @@ QUICK_TASKS: Mapping[str, Callable[[Path], Settings]] = {
     "medquad": _write_medquad,
 }
 """Each writes its records, and returns the keys in which it differs from the draft."""
-
-
-@contextmanager
-def store_activations(task: Task) -> Iterator[None]:
-    """Let all hospitals of this process keep a task's frozen activations on disk. Only rounding changes."""
-    file = make_scratch_folder() / _STORE.name if TINY else _STORE
-    file.parent.mkdir(parents=True, exist_ok=True)
-
-    states: dict[bytes, torch.Tensor] = {}
-
-    def lookup(cache: Any, rows: Sequence[Example]) -> list[torch.Tensor]:
-        prefix = f"{task.spec.base_model.digest} {len(cache._blocks)} ".encode()
-        keys = {row: prefix + row.input_ids.tobytes() for row in rows}
-        for row in (row for row in rows if keys[row] not in states):
-            for (value,) in database.execute("SELECT value FROM states WHERE key = ?", [keys[row]]):
-                values_TH = np.frombuffer(value, np.float32).reshape(len(row.input_ids), -1)
-                states[keys[row]] = torch.tensor(values_TH)
-        if missing := [row for row in rows if keys[row] not in states]:
-            computed = dict(zip(map(keys.get, missing), cache._run_lower(missing), strict=True))
-            states.update(computed)
-            with database:
-                values = [(key, each.numpy().tobytes()) for key, each in computed.items()]
-                database.executemany("INSERT OR IGNORE INTO states VALUES (?, ?)", values)
-        return [states[keys[row]] for row in rows]
-
-    with closing(sqlite3.connect(file, timeout=600)) as database:
-        database.execute("CREATE TABLE IF NOT EXISTS states (key BLOB PRIMARY KEY, value BLOB)")
-        with patch.object(ActivationCache, "_lookup", lookup):
-            yield

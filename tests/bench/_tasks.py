@@ -16,7 +16,7 @@ from collegium.task_folder import BuiltTask
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
-from contracts.task.draft import Draft
+from contracts.task.defaults import Settings
 from contracts.task.parent import Parent, read_parent
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.layout import RunLayout
@@ -24,19 +24,19 @@ from deploy.consortium.partition import DataFolders, find_hospitals
 from deploy.demo import icd10, profile, random_llama, toy_data
 from tests.bench._size import TINY
 from tests.support.task_specs import changed
-from tier_local.data.records import TRAINING_FILE, count_lines, read_records
+from tier_local.data.records import TRAINING_FILE, read_records
 from tier_local.kinds.language.activation_cache import ActivationCache
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.kind import CausalLm
 from tier_local.kinds.language.model import CausalLmModel
 from tier_local.models import model_cache
-from tier_local.models.model_size import recommend_learning_rate
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.report import ADAPTER_FILE
 from tier_local.training.learner import Learner
 
 PROFILE = profile.TINY if TINY else profile.DEMO
 TEST_FILE = "test.jsonl"
+_DEMO_BLOCKS = 6
 _CACHE_BYTES = 2 << 30
 """Holds the activations of all hospitals' data for three seeds."""
 
@@ -175,26 +175,35 @@ def build_demo_task(seed: int) -> Task:
 
 
 def build_default_task(seed: int) -> Task:
-    """Build the demo's task with default terms, and a draft's chat template and training settings."""
-    task = build_demo_task(seed)
-    if not TINY:
-        data = task.spec.data.model_dump(exclude_unset=True, exclude={"template", "prompt"})
-        task = task.with_spec(data=data | {"system": "ICD-10"})
-    spec, records = task.spec, min(map(count_lines, task.data.rglob(TRAINING_FILE)))
-    settings = {
-        "name": spec.name,
-        "model": str(spec.base_model.source),
-        "rounds": PROFILE.terms["rounds"],
-        "hospital_size": records,
-        "data": spec.data.model_dump(exclude_unset=True),
-        "training": {"learning_rate": recommend_learning_rate(task.model)},
-    }
-    draft = Draft.parse(settings).expand()
-    sections = ("training", "aggregation", "compression", "tolerance_micronats")
-    task = task.with_spec(**{name: draft[name] for name in sections})
-    # Whole batches are faster, and differ only by rounding.
-    task = task.with_training(seed=seed, micro_batch_size=None)
-    return replace(task, term_overrides={"rounds": PROFILE.terms["rounds"]})
+    """Draft a task for the demo's records and blocks, with its rounds, and the model's chat template."""
+    folder = make_scratch_folder()
+    (toy_data if TINY else icd10).build(
+        seed, folder / "data", PROFILE.networks, profile.HOSPITALS_PER_NETWORK
+    )
+    # The drafted prompt lists all labels, which makes a record five times as long.
+    data = {} if TINY else {"data": {"system": "ICD-10", "prompt": None}}
+    return draft_task(folder, 1 if TINY else _DEMO_BLOCKS, seed, {"rounds": PROFILE.terms["rounds"], **data})
+
+
+def draft_task(folder: Path, blocks: int, seed: int, changes: Settings) -> Task:
+    """Build what `collegium draft --blocks` makes of the records in `folder/data`, with these changes."""
+    rows = [
+        json.loads(line) | {"site": str(file)}
+        for file in sorted(folder.rglob(TRAINING_FILE))
+        for line in file.read_text().splitlines()
+    ]
+    draft = collegium.draft(
+        rows,
+        str(collegium.Task.load(PROFILE.draft).spec.base_model.source),
+        blocks=blocks,
+        site_column="site",
+        one_row_per_person=True,
+        model_cache=add_model(),
+        warn=lambda _: None,
+    )
+    built = draft.update(training={"seed": seed}).update(**changes).build(folder)
+    terms = built.terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
+    return Task(built.spec, folder, add_model(), terms)
 
 
 def make_scratch_folder() -> Path:

@@ -44,12 +44,7 @@ class WanTask:
             warn=lambda _: None,
         ).update(
             # One schedule must suit both, although they take different numbers of rounds.
-            training={
-                "epochs": 1.0,
-                "inner_rounds": 2,
-                "learning_rate": 1e-3,
-                "schedule": {"shape": "constant"},
-            },
+            training={"epochs": 1.0, "learning_rate": 1e-3, "schedule": {"shape": "constant"}},
             compression={"method": "quantized_delta"},
         )
         task.build(folder / "task")

@@ -60,9 +60,9 @@ def run() -> Iterator[Row]:
         demo = pool.submit(run_demo, folder)
         memory = pool.submit(_watch_memory, demo)
         usage = _watch_rounds(demo, folder / RUN_FILE)
-    test_set, (peak_bytes, processes) = demo.result().test_set, memory.result()
-    how = f"peak sum of PSS, sampled every {_MEMORY_INTERVAL_S:g} s; {processes} processes at that time"
-    yield Row.at_most("demo.memory_gb", peak_bytes / 1e9, "GB", 7, how)
+    test_set, peak_mb = demo.result().test_set, memory.result()
+    how = f"peak sum of PSS, sampled every {_MEMORY_INTERVAL_S:g} s; in MB: {dict(peak_mb.most_common())}"
+    yield Row.at_most("demo.memory_gb", peak_mb.total() / 1e3, "GB", 7, how)
     accuracy = test_set.models[f"{ROUND_PREFIX}{rounds}"]["accuracy"]
     how = f"{test_set.records} test records; 95% interval {accuracy.low:.3f} to {accuracy.high:.3f}"
     yield Row.at_least("demo.accuracy", accuracy.value, "share", 0.74, how)
@@ -110,13 +110,13 @@ def _measure_cpu_s() -> dict[str, float]:
     return cpu_s
 
 
-def _watch_memory(demo: Future[RunReport]) -> tuple[int, int]:
-    """Return the peak proportional set size in bytes of this process's descendants, and their number then."""
-    peak = (0, 0)
+def _watch_memory(demo: Future[RunReport]) -> Counter[str]:
+    """Return the proportional set size of this process's descendants at its peak, in MB by kind."""
+    peak = Counter[str]()
     while wait([demo], _MEMORY_INTERVAL_S).not_done:
-        sizes = []
+        sizes = Counter[str]()
         for process in psutil.Process().children(recursive=True):
             with suppress(psutil.NoSuchProcess):
-                sizes.append(process.memory_full_info().pss)
-        peak = max(peak, (sum(sizes), len(sizes)))
+                sizes[_classify(process)] += round(process.memory_full_info().pss / 1e6)
+        peak = max(peak, sizes, key=Counter.total)
     return peak

@@ -9,6 +9,7 @@ from tests.bench import _quick
 from tests.bench._methods import train_alone, train_central, train_federated
 from tests.bench._rows import Row
 from tests.bench._runs import SEEDS, format_losses, mean_loss, measure
+from tests.bench._shortcuts import take_shortcuts
 from tests.bench._tasks import build_default_task
 
 
@@ -20,8 +21,9 @@ def run() -> Iterator[Row]:
 
 def _central() -> Iterator[Row]:
     tasks = [build_default_task(seed) for seed in SEEDS]
-    ours = [measure(train_federated, task) for task in tasks]
-    central = [measure(train_central, task) for task in tasks]
+    with take_shortcuts(tasks[0]):
+        ours = [measure(train_federated, task) for task in tasks]
+        central = [measure(train_central, task) for task in tasks]
     how = format_losses(federated=ours, central=central)
     yield Row.at_most("learning.gap_to_central_nats", mean_loss(ours) - mean_loss(central), "nats", 0.1, how)
 
