@@ -44,7 +44,13 @@ class WanTask:
             warn=lambda _: None,
         ).update(
             # One schedule must suit both, although they take different numbers of rounds.
-            training={"epochs": 1.0, "learning_rate": 1e-3, "schedule": {"shape": "constant"}},
+            training={
+                "epochs": 1.0,
+                # As a draft chooses for one epoch of 25 steps.
+                "inner_rounds": 1,
+                "learning_rate": 1e-3,
+                "schedule": {"shape": "constant"},
+            },
             compression={"method": "quantized_delta"},
         )
         task.build(folder / "task")
