@@ -23,6 +23,7 @@ from collegium.system.garbage_collection import reduce_full_collections
 from collegium.system.processes import die_with_parent, kill_group
 from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.report import Progress
+from tier_local.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.in_process import Cancelled, SiteCall, SiteResponse
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.resources import measure_free_bytes
@@ -137,7 +138,7 @@ class _Worker:
         with theirs:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", "-m", __name__, str(os.getpid()), str(theirs.fileno())],
-                env={**os.environ, **variables},
+                env={**SITE_ENVIRONMENT, **os.environ, **variables},
                 pass_fds=[theirs.fileno()],
                 stdin=subprocess.DEVNULL,
                 # Ctrl-C then reaches only the caller, which closes the pool.
