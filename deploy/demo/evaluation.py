@@ -14,7 +14,7 @@ from tier_local.data.records import read_records
 from tier_local.evaluation.evaluator import Evaluator
 from tier_local.evaluation.results import BASE, LOSS, Evaluation
 from tier_local.kinds.base import AnyKind
-from tier_local.site.idle import trim_heap
+from tier_local.site.idle import return_freed_memory
 
 ROUND_PREFIX = "round "
 """With the round's number, names its model in an evaluation."""
@@ -83,7 +83,7 @@ class BackgroundEvaluator:
 
     def _evaluate(self, adapters: Mapping[str, Tensors], num_samples: int = 0) -> Evaluation:
         evaluation = self._evaluator.result().evaluate(adapters, num_samples=num_samples)
-        trim_heap()
+        return_freed_memory()
         return evaluation.select(*(name for name in ("accuracy", LOSS) if name in evaluation.metrics))
 
     def _record(
