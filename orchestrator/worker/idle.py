@@ -16,9 +16,9 @@ from orchestrator.database import Database
 from orchestrator.events.tables import StreamRow
 
 IDLE_AFTER_S = 15.0
-"""How long every new block gets an iteration after an event of a task. Longer than a usual block interval."""
+"""Duration of polling for new blocks after a task's event. Longer than a usual block interval."""
 _FOLLOW_UP_S = 2.0
-"""The same after a contract call, or an event that belongs to no task."""
+"""Duration of polling for new blocks after a contract call, or an event that belongs to no task."""
 _QUERIES_PER_INTERVAL = 5
 """Number of database queries for new work per idle interval, while no round is open."""
 
@@ -31,7 +31,7 @@ _ACTIVITY = select(
 
 
 class IdleSchedule:
-    """Decides with a database query or two whether the worker's next iteration is worth running.
+    """Decides from the database and the chain's head whether the worker's next iteration is due.
 
     Args:
         database: Holds the outbox, the event stream and the audit log.

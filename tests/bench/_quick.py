@@ -21,7 +21,7 @@ from tests.bench._quick_tasks import QUICK_TASKS, build_quick_task
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._runs import Result, measure
 from tests.bench._scenarios import SEEDS
-from tests.bench._shortcuts import take_shortcuts
+from tests.bench._shortcuts import skip_redundant_work
 from tests.bench._tasks import add_model, make_scratch_folder
 
 T = TypeVar("T")
@@ -67,13 +67,13 @@ def _simulate(changes: Settings) -> Runs:
 
 
 def _measure(changes: Settings, name: str, seed: int) -> Result:
-    with take_shortcuts(task := build_quick_task(name, seed, changes)):
+    with skip_redundant_work(task := build_quick_task(name, seed, changes)):
         return measure(train_federated, task)
 
 
 def _measure_baseline(baseline: str, name: str) -> tuple[list[Result], str]:
     tasks = [build_quick_task(name, seed, {}) for seed in SEEDS]
-    with take_shortcuts(tasks[0]):
+    with skip_redundant_work(tasks[0]):
         return BASELINES[baseline].measure(name, tasks)
 
 

@@ -26,7 +26,7 @@ _compute_hidden_states = ActivationCache.hidden_states
 
 
 @contextmanager
-def take_shortcuts(task: Task) -> Iterator[None]:
+def skip_redundant_work(task: Task) -> Iterator[None]:
     """Keep a task's frozen activations on disk, and run its last MLP only where a loss reads the output."""
     file = make_scratch_folder() / _STORE.name if TINY else _STORE
     file.parent.mkdir(parents=True, exist_ok=True)

@@ -9,7 +9,7 @@ from tests.bench import _quick
 from tests.bench._methods import train_alone, train_central, train_federated
 from tests.bench._rows import Row
 from tests.bench._runs import SEEDS, format_losses, mean_loss, measure
-from tests.bench._shortcuts import take_shortcuts
+from tests.bench._shortcuts import skip_redundant_work
 from tests.bench._tasks import build_default_task
 
 
@@ -21,7 +21,7 @@ def run() -> Iterator[Row]:
 
 def _central() -> Iterator[Row]:
     tasks = [build_default_task(seed) for seed in SEEDS]
-    with take_shortcuts(tasks[0]):
+    with skip_redundant_work(tasks[0]):
         ours = [measure(train_federated, task) for task in tasks]
         central = [measure(train_central, task) for task in tasks]
     how = format_losses(federated=ours, central=central)
