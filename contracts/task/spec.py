@@ -173,6 +173,18 @@ class TaskSpec(SpecModel):
         }
 
     @property
+    def keeps_optimizer(self) -> bool:
+        """Whether a site's optimizer continues from one inner round to the next, for the whole task.
+
+        A protected update must depend only on its own request. Through the optimizer, steps that no budget
+        paid for would reach a private one, and a server could silence all but one site of a masked sum
+        (arXiv:2111.07380). Format 2 was approved with a new optimizer in every inner round.
+        """
+        is_protected = self.privacy is not None or self.training.secure_aggregation
+        is_local = not self.training.gradient_averaging
+        return is_local and not is_protected and self.schema_version != "collegium.task/2"
+
+    @property
     def can_validate(self) -> bool:
         """Whether the task's privacy budget, if it has one, pays for a validation."""
         return self.privacy is None or self.privacy.max_validations > 0

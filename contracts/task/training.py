@@ -73,7 +73,7 @@ class StepRange:
 class Training(SpecModel):
     """Local training with AdamW (arXiv:1711.05101).
 
-    A site keeps its optimiser's state for the whole task, unless the task has differential privacy.
+    ``TaskSpec.keeps_optimizer`` says whether a site's optimiser lasts for the whole task.
 
     Each site divides a batch into micro-batches that fit its memory; ``micro_batch_size`` is only an upper
     limit for them. Like ``gradient_checkpointing``, they affect the result only through rounding, unless the

@@ -17,7 +17,7 @@ from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.tasks.task import Task
 
 TABLE = {
-    "schema": "collegium.task/2",
+    "schema": "collegium.task/3",
     "name": "table",
     "base_model": {"source": {"kind": "none"}},
     "adapter": {"method": "full"},

@@ -183,9 +183,7 @@ class LeakageAudit:
         for inner_round in range(1, training.inner_rounds + 1):
             steps = None if training.gradient_averaging else training.select_steps(len(examples), inner_round)
             trained = train(adapter, examples, seed, number, steps=steps, optimizer=self._optimizer)
-            adapter = trained.tensors
-            # With gradient averaging, the server's optimizer lasts only for the round.
-            self._optimizer = None if training.gradient_averaging else trained.optimizer
+            adapter, self._optimizer = trained.tensors, trained.optimizer
         return adapter
 
     def attack(self, adapter: Tensors, rounds: int) -> AuditResult:

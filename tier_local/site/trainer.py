@@ -139,7 +139,8 @@ class Trainer:
             learning_rates=compute_learning_rates(self._spec.training, request.job.round_number, steps),
         )
         trained = trainer.train(inner_round, lambda done: self._progress(steps.start + done, steps.total))
-        if request.inner_round.number == request.inner_round.total:
+        # A masked result must not depend on earlier requests; see `TaskSpec.keeps_optimizer`.
+        if request.inner_round.number == request.inner_round.total or self._spec.training.secure_aggregation:
             del cache.trainers[folder]
             trainer.close()
         return trained

@@ -81,7 +81,7 @@ class TrainedAdapter:
     dropped_examples: int
     """Number of times an example was dropped from a step because its gradient diverged or failed."""
     optimizer: OptimizerState | None = None
-    """The state to continue from; None for a gradient, and with differential privacy."""
+    """The state to continue from; None for a gradient, and unless `TaskSpec.keeps_optimizer`."""
 
 
 class Learner:
@@ -387,8 +387,7 @@ class Learner:
     ) -> TrainedAdapter:
         """Run the optimizer. `backward` takes a step's index in `steps`, and works like `_backward`."""
         training, parameters = self._spec.training, self._adapter.parameters
-        # A private task's optimizer restarts in every inner round, or steps that were never released and paid
-        # for could reach a later update. Momentum would then overweight the first steps' noise.
+        # A private task's optimizer restarts often, so momentum would overweight the first steps' noise.
         is_private = self._spec.privacy is not None
         optimizer = torch.optim.AdamW(
             list(parameters.values()),
@@ -429,7 +428,7 @@ class Learner:
                 timer.save_if_due(lambda: save(capture()))
             progress(step + 1, steps.total)
         self._adapter.module.eval()
-        final = None if is_private else OptimizerState.capture(parameters, optimizer)
+        final = OptimizerState.capture(parameters, optimizer) if self._spec.keeps_optimizer else None
         # Free the gradients now, and Adam's moments with the result: three times the adapter's size.
         optimizer.zero_grad(set_to_none=True)
         optimizer.state.clear()

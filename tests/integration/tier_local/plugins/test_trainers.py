@@ -29,6 +29,7 @@ from tier_local.messages import Train
 from tier_local.models import model_cache
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.environment import list_pip_paths
+from tier_local.privacy.keys import Identity
 from tier_local.rules import Rule
 from tier_local.site.cache import SiteCache
 from tier_local.site.settings import SiteFile
@@ -175,6 +176,24 @@ def test_a_script_lasts_for_the_round_and_gets_typed_columns_a_validation_file_a
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     assert create_loop_network(tmp_path).train()["mlp.0.bias"].tolist() == [3, 3604]
     assert not any(tmp_path.glob("trainer-*"))
+
+
+def test_a_script_lasts_for_one_inner_round_under_secure_aggregation(tmp_path: Path) -> None:
+    wheel = make_script_wheel("""
+        import nvflare.client as flare
+
+        flare.init()
+        inner_rounds = 0
+        while flare.is_running():
+            params, inner_rounds = flare.receive().params, inner_rounds + 1
+            params["mlp.0.bias"][:] = inner_rounds
+            flare.send(flare.FLModel(params=params))
+    """)
+    training = {"trainer": "own", "steps": 20, "inner_rounds": 2, "secure_aggregation": True}
+    network = SimulatedNetwork(tmp_path, [ROWS] * 3, TABLE, wheel, **training)
+    peers = {name: Identity.for_simulation(name).fingerprint for name in network.hospitals}
+    network.permit(peers=peers, secure_aggregation={"min_sites": 3})
+    assert network.train()["mlp.0.bias"].tolist() == pytest.approx([1, 1])
 
 
 def test_a_script_waits_suspended_and_does_not_outlast_a_change_of_the_records(

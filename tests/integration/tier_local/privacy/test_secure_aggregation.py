@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from contracts.job import PARENT
+from contracts.task import TaskSpec
 from tests.support.kind_data import make_table
 from tests.support.local_policies import policy_fields, with_privacy
 from tests.support.local_world import make_world, write_records
@@ -82,6 +83,12 @@ def intercept(monkeypatch: pytest.MonkeyPatch) -> Callable[[Change], None]:
     return install
 
 
+@pytest.fixture
+def restarting_optimizers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a task without masks train like one with them."""
+    monkeypatch.setattr(TaskSpec, "keeps_optimizer", False)
+
+
 def assert_refused(network: SimulatedNetwork, earlier_sums: int = 0, names: tuple[str, ...] = ()) -> None:
     network.configure(names)
     with pytest.raises(SiteRefusalError) as refused:
@@ -92,10 +99,18 @@ def assert_refused(network: SimulatedNetwork, earlier_sums: int = 0, names: tupl
 
 
 @pytest.mark.parametrize("training", [{"inner_rounds": 2}, {"gradient_averaging": True, "steps": 2}])
+@pytest.mark.usefixtures("restarting_optimizers")
 def test_weighted_updates_and_votes_match_plain_ones(tmp_path: Path, training: dict[str, Any]) -> None:
     masked, plain = (create(tmp_path / str(each), is_masked=each, **training) for each in (True, False))
     assert_close(masked.train(), plain.train(), None, 1e-5)
     assert masked.measure_loss_ratio() == pytest.approx(plain.measure_loss_ratio(), abs=1e-3)
+
+
+def test_a_sum_does_not_depend_on_earlier_requests(tmp_path: Path) -> None:
+    """Otherwise a server could prepare single sites, and subtract two sums."""
+    fresh, prepared = (create(tmp_path / name) for name in ("fresh", "prepared"))
+    prepared.train(round_number=1)
+    assert_close(prepared.train(round_number=2), fresh.train(round_number=2), None, 1e-9)
 
 
 def test_a_peer_cannot_move_the_cap_between_two_sums(
@@ -115,6 +130,7 @@ def test_a_peer_cannot_move_the_cap_between_two_sums(
     assert network.measure_loss_ratio() == pytest.approx(ratio)
 
 
+@pytest.mark.usefixtures("restarting_optimizers")
 def test_the_refit_matches_the_plain_one(tmp_path: Path) -> None:
     world, results = make_world(tmp_path), []
     write_records(world.hospital(3) / "train.jsonl", 60, random.Random(1))

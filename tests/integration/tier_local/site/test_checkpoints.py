@@ -187,6 +187,14 @@ def test_private_task_keeps_no_optimizer(world: LocalWorld, site: TrainingSite) 
     assert not list_optimizers(site)
 
 
+def test_task_of_format_2_keeps_no_optimizer(world: LocalWorld, site: TrainingSite) -> None:
+    site.spec = world.spec.model_copy(update={"schema_version": "collegium.task/2"})
+    site.permit()
+    site.train()
+    assert list_checkpoints(site)
+    assert not list_optimizers(site)
+
+
 @pytest.mark.slow
 def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: Steps, tmp_path: Path) -> None:
     out = tmp_path / "out"
