@@ -251,6 +251,9 @@ class DatasetProtection:
             kept = [each for each in tasks if is_replacement and each not in others]
             yield RegistrationEffects(revoked, _describe_decisions(kept, extends_waiver))
             self._save(policy, new)
+            # A task's optimizer holds traces of the replaced records.
+            for digest in kept:
+                delete_checkpoints(self._site.state_folder, digest)
 
     def _require_enough_records(
         self, policy: Policy, find_shortfalls: Callable[[Policy, TaskSpec], list[str]]

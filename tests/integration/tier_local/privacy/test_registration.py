@@ -27,6 +27,7 @@ from tier_local.network import Network
 from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.rules import Rule
 from tier_local.runners.network_checks import network_checks
+from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
 from tier_local.tasks.check import write_lines
@@ -241,6 +242,13 @@ def test_a_refresh_keeps_a_waiver_but_not_for_another_cohort(
     train.write_text(train.read_text() * 2)
     assert register(site, PATIENT_ROWS, "--spec", pilot.file, *options, exit_code=3) == "other_cohort"
     assert refusal(site, pilot) is Rule.PRIVACY
+
+
+def test_a_refresh_deletes_what_was_trained_on_the_old_records(site: Site, pilot: DraftedTask) -> None:
+    site.join(pilot, "stays", PILOT_ROWS)
+    (kept := site.hospital.settings.state_folder / CHECKPOINTS_FOLDER / pilot.spec.digest).mkdir(parents=True)
+    register(site, [*PILOT_ROWS[1:], *PATIENT_ROWS], "--dataset=stays", "--refresh")
+    assert not kept.exists()
 
 
 def test_tasks_keep_running_during_and_after_an_interrupted_refresh(site: Site, pilot: DraftedTask) -> None:
