@@ -35,9 +35,6 @@ IMAGES ?= hub node hospital
 # A run starts hundreds of Python processes. Keep the bytecode cache, so that they do not all recompile.
 unexport PYTHONDONTWRITEBYTECODE
 
-# Some packages contain templates that are not valid Python.
-COMPILE := $(BIN)/python -W ignore -m compileall -qq -j 0 -x /tests/ $(VENV)/lib || true
-
 comma := ,
 
 .DEFAULT_GOAL := help
@@ -46,8 +43,7 @@ comma := ,
 help: ## show this list
 	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
 
-# The extra `dev` includes `demo`. uv compiles no bytecode, and a sandboxed process cannot save any. The demo
-# imports its modules outside the sandboxes first, but tests need not, so `dev` is compiled here.
+# The extra `dev` includes `demo`. Bytecode is left to the first import, because most modules are never used.
 $(VENV)/.demo: EXTRA := demo
 $(VENV)/.ready: EXTRA := dev
 $(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
@@ -56,7 +52,6 @@ $(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
 	  exit 1; }
 	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -I deploy/install_packages.py --torch -e '.[$(EXTRA)]'
-	$(if $(filter dev,$(EXTRA)),$(COMPILE))
 	touch $(VENV)/.demo $@
 
 %/node_modules/.ready: %/package.json %/package-lock.json
@@ -73,6 +68,8 @@ require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-
 .PHONY: setup
 setup: $(VENV)/.ready $(addsuffix /node_modules/.ready,$(EVM) $(DASHBOARD) $(OIDC_PROVIDER)) ## install all dependencies below this folder; SYSTEM=1 adds the programs that the longer suites need (Debian, root, micromamba)
 ifdef SYSTEM
+	@# The longer suites import some modules only in sandboxes, which cannot save bytecode. Some templates are not valid Python.
+	$(BIN)/python -W ignore -m compileall -qq -j 0 -x /tests/ $(VENV)/lib || true
 	$(call require_packages,$(shell cat tests/system-packages.txt))
 	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
 endif

@@ -22,13 +22,14 @@ _UV_VARIABLES = {
     "index-url": "UV_DEFAULT_INDEX",
     "extra-index-url": "UV_INDEX",
     "find-links": "UV_FIND_LINKS",
-    "constraint": "UV_CONSTRAINT",
     "trusted-host": "UV_INSECURE_HOST",
     "cert": "SSL_CERT_FILE",
     "client-cert": "SSL_CLIENT_CERT",
     "proxy": "ALL_PROXY",
 }
-"""By the name of pip's setting. uv reads neither pip's files nor its variables."""
+"""uv's environment variable for each pip setting, because uv does not read pip's configuration."""
+_SHARED_OPTIONS = ("constraint", "only-binary", "no-binary")
+"""pip settings that uv takes as options of the same name."""
 
 
 def parse_pip_settings(listing: str) -> dict[str, str]:
@@ -54,6 +55,11 @@ def build_uv_environment(pip_settings: Mapping[str, str]) -> dict[str, str]:
     return environment
 
 
+def build_uv_options(pip_settings: Mapping[str, str]) -> list[str]:
+    """Return the options with which uv accepts the same versions and builds as pip."""
+    return [f"--{name}={value}" for name in _SHARED_OPTIONS for value in pip_settings.get(name, "").split()]
+
+
 def has_nvidia_driver() -> bool:
     """Return whether this machine can use an NVIDIA GPU. Under WSL, it has no such device file."""
     return Path("/dev/nvidiactl").exists() or shutil.which("nvidia-smi") is not None
@@ -67,6 +73,7 @@ def install_packages(arguments: Sequence[str], *, needs_torch: bool) -> None:
     settings = parse_pip_settings(subprocess.check_output([*_PIP, "config", "list"], text=True))
     environment = build_uv_environment(settings) | os.environ
     uv_install = [str(_UV), "pip", "install", "--quiet", "--python", sys.executable, *_CONSTRAINTS]
+    uv_install += build_uv_options(settings)
     if needs_torch and os.environ.get("UV_TORCH_BACKEND"):
         # Any build satisfies the pinned version, so uv would keep the one that is there.
         uv_install += ["--reinstall-package", "torch"]

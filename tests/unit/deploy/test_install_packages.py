@@ -56,3 +56,11 @@ def test_uv_gets_the_settings_that_pip_would_use() -> None:
     assert environment["UV_FIND_LINKS"] == "first,second"
     assert environment["UV_INDEX"] == "https://a.example.org https://b.example.org/?key=1"
     assert "UV_DEFAULT_INDEX" not in environment
+
+
+def test_a_sites_constraints_apply_beside_the_projects(calls: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PIP_CONSTRAINT", "first.txt second.txt")
+    monkeypatch.setenv("PIP_ONLY_BINARY", ":all:")
+    installer.install_packages(["."], needs_torch=False)
+    expected = {"--constraint", "--constraint=first.txt", "--constraint=second.txt", "--only-binary=:all:"}
+    assert expected <= set(calls.read_text().split())
