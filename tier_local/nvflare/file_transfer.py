@@ -28,9 +28,9 @@ from tier_local.transfers import CHUNK_BYTES
 MAX_WINDOW = 4
 """Chunks in flight per download: 335 Mbit/s at a round trip of 50 ms."""
 MAX_CHUNKS_IN_FLIGHT = 16
-"""The peers of a process share these, so that its memory does not grow with the window."""
+"""Limit on the chunks that a process serves at once. Its peers share them, as they share its link."""
 _ATTEMPTS = 2
-"""Per chunk. All attempts of a window must fit `inbound_limiter.MAX_PENDING_REQUESTS`."""
+"""Attempts per chunk. `MAX_WINDOW` times this must not exceed `inbound_limiter.MAX_PENDING_REQUESTS`."""
 _IDLE_SECONDS = 7 * 24 * 3600.0
 """NVFlare requires an idle timeout. In practice a file stays published until `close`."""
 
@@ -45,7 +45,7 @@ class CellTransport:
         stop: Cancels downloads when triggered.
         chunk_timeout_seconds: Timeout of one request, whose chunk may queue behind the rest of its window.
         meter: Counts every chunk that is served or downloaded.
-        peers: The number of processes with which this one exchanges files at the same time.
+        peers: The number of processes that download from this one at the same time.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class CellTransport:
         Raises:
             JobFailedError: The size differs, a chunk is malformed, or the download fails or is cancelled.
         """
-        window, stop = min(reference.window, self._window), Signal(parent=self._stop)
+        window, stop = min(reference.window, MAX_WINDOW), Signal(parent=self._stop)
         in_flight: deque[Future[bytes]] = deque()
         with ThreadPoolExecutor(window) as pool:
             try:

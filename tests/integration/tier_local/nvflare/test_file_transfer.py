@@ -115,9 +115,9 @@ def test_a_file_of_another_size_is_refused(endpoints: Endpoints, size_bytes: int
 
 @pytest.mark.parametrize(
     ("holder_peers", "other_peers", "window"),
-    [(1, 1, MAX_WINDOW), (MAX_CHUNKS_IN_FLIGHT // 2, 1, 2), (1, 100, 1)],
+    [(1, 1, MAX_WINDOW), (MAX_CHUNKS_IN_FLIGHT // 2, 1, 2), (1, 100, MAX_WINDOW)],
 )
-def test_download_keeps_as_many_chunks_in_flight_as_both_ends_allow(
+def test_download_keeps_as_many_chunks_in_flight_as_the_holder_allows(
     cells: Cells,
     holder_peers: int,
     other_peers: int,
