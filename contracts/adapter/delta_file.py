@@ -19,11 +19,12 @@ from contracts.adapter.quantization import (
     TensorCodec,
     select_codec,
 )
-from contracts.adapter.slices import Layout, LazyTensors
-from contracts.buffers import release_pages, split_buffer
+from contracts.adapter.slices import Layout, LazyTensors, require_ieee_arithmetic
+from contracts.buffers import release_pages
 from contracts.errors import InvalidAdapterError
 
 MAGIC = b"CLGDLT01"
+_CHUNK_BYTES = 1 << 20
 
 
 class _Section(NamedTuple):
@@ -109,23 +110,29 @@ class DeltaFormat:
             )
 
     def decode(self, parent: Tensors, data: Buffer) -> Tensors:
-        """Validate a file as ``check_file`` does, and return its adapter as ``decode_lazily`` does."""
+        """Like ``open``, for a file's contents, which may be a memory map."""
         view = memoryview(data)
-        self.check_file(len(view), split_buffer(view))
 
         def read(start: int, size_bytes: int) -> Buffer:
             release_pages(view)
             return view[start : start + size_bytes]
 
-        return self.decode_lazily(parent, read)
+        return self.open(parent, len(view), read)
 
-    def decode_lazily(self, parent: Tensors, read: ReadRange) -> Tensors:
-        """Reconstruct an adapter from its compressed difference to ``parent``, anew at each tensor lookup.
+    def open(self, parent: Tensors, size_bytes: int, read: ReadRange) -> Tensors:
+        """Validate a file, and return its adapter, which is decoded anew at each tensor lookup.
 
         Args:
             parent: The adapter that training started from.
-            read: Returns the bytes at ``(offset, length)`` of a file that passed ``check_file``.
+            size_bytes: The file's size.
+            read: Returns the file's bytes at ``(offset, length)``.
+
+        Raises:
+            InvalidAdapterError: The file is malformed.
+            FloatingPointModeError: This process does not follow IEEE 754.
         """
+        require_ieee_arithmetic()
+        self.check_file(size_bytes, (read(at, _CHUNK_BYTES) for at in range(0, size_bytes, _CHUNK_BYTES)))
         return _DecodedTensors(self._sections, parent, read)
 
 

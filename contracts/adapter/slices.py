@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from contracts.buffers import release_pages
+from contracts.errors import FloatingPointModeError
 
 SLICE_VALUES = 1 << 20
 """A multiple of every block length in aggregation and compression, so that slicing changes no result."""
@@ -106,3 +107,17 @@ def join_slices(slices: Iterable[tuple[str, _Array]], layouts: Mapping[str, Layo
         tensors[name].reshape(-1)[filled[name] : filled[name] + values.size] = values
         filled[name] += values.size
     return tensors
+
+
+def require_ieee_arithmetic() -> None:
+    """Check that this thread does not flush subnormal numbers to zero.
+
+    Loading a library built with ``-ffast-math`` can enable that mode, which would change results.
+
+    Raises:
+        FloatingPointModeError: Subnormal numbers are flushed.
+    """
+    smallest_normal = np.array([np.finfo(np.float64).tiny])
+    subnormal = np.array([np.finfo(np.float32).smallest_subnormal])
+    if not (np.multiply(smallest_normal, 0.5)[0] and subnormal.astype(np.float64)[0]):
+        raise FloatingPointModeError("this process flushes subnormal numbers to zero")

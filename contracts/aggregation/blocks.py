@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
 from contracts.adapter.slices import SLICE_VALUES, get_layout, iter_slices
-from contracts.errors import FloatingPointModeError, NonFiniteError
+from contracts.errors import NonFiniteError
 
 Float64Array = NDArray[np.float64]
 Kernel = Callable[[Sequence[FloatArray]], Float64Array]
@@ -95,20 +95,6 @@ def map_slices(
             yield from combine(parts_N).items()
         # Free this group's values before the next group is read.
         del parts_N
-
-
-def require_ieee_arithmetic() -> None:
-    """Check that this thread does not flush subnormal numbers to zero.
-
-    Loading a library built with ``-ffast-math`` can enable that mode, which would change results.
-
-    Raises:
-        FloatingPointModeError: Subnormal numbers are flushed.
-    """
-    smallest_normal = np.array([np.finfo(np.float64).tiny])
-    subnormal = np.array([np.finfo(np.float32).smallest_subnormal])
-    if not (np.multiply(smallest_normal, 0.5)[0] and subnormal.astype(np.float64)[0]):
-        raise FloatingPointModeError("this process flushes subnormal numbers to zero")
 
 
 class Scratch:

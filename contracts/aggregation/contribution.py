@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
-from contracts.adapter.slices import get_layout, join_slices
+from contracts.adapter.slices import get_layout, join_slices, require_ieee_arithmetic
 from contracts.aggregation import inner_products
-from contracts.aggregation.blocks import map_slices, require_ieee_arithmetic
+from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.closest_majority import closest_majority
 from contracts.aggregation.geometric_median import geometric_median
 from contracts.aggregation.inner_products import ordered_sum

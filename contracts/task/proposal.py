@@ -18,8 +18,6 @@ from typing import NamedTuple
 from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.delta_file import DeltaFormat
 from contracts.adapter.manifest import Buffer, ChunkReader, Manifest, Tensors
-from contracts.adapter.quantization import ReadRange
-from contracts.aggregation.blocks import require_ieee_arithmetic
 from contracts.aggregation.exact_products import single_threaded_blas
 from contracts.aggregation.spec import get_weighting
 from contracts.aggregation.weights import compute_network_weights
@@ -146,7 +144,7 @@ def decode_proposal(spec: TaskSpec, parent: Tensors, data: Buffer) -> Tensors:
     view = memoryview(data)[header_bytes:]
     if isinstance(file_format, Manifest):
         return file_format.decode(view)
-    return _decode_delta(file_format, parent, len(view), lambda start, size: view[start : start + size])
+    return file_format.decode(parent, view)
 
 
 def open_proposal(spec: TaskSpec, parent: Tensors, path: Path) -> Tensors:
@@ -170,7 +168,7 @@ def open_proposal(spec: TaskSpec, parent: Tensors, path: Path) -> Tensors:
             file.seek(header_bytes + start)
             return file.read(size_bytes)
 
-    return _decode_delta(file_format, parent, max(0, path.stat().st_size - header_bytes), read)
+    return file_format.open(parent, max(0, path.stat().st_size - header_bytes), read)
 
 
 def weigh_proposals(
@@ -189,10 +187,3 @@ def weigh_proposals(
     return compute_network_weights(
         {digest: int.from_bytes(read_start(digest, header_bytes), "little") for digest in digests}
     )
-
-
-def _decode_delta(file_format: DeltaFormat, parent: Tensors, size_bytes: int, read: ReadRange) -> Tensors:
-    require_ieee_arithmetic()
-    chunks = (read(start, _CHUNK_BYTES) for start in range(0, size_bytes, _CHUNK_BYTES))
-    file_format.check_file(size_bytes, chunks)
-    return file_format.decode_lazily(parent, read)
