@@ -1,4 +1,4 @@
-"""A consortium's rounds in this process, without a chain or daemons.
+"""A consortium's rounds on this machine, without a chain or daemons.
 
 The networks are the nodes' own inner backends, scored by the nodes' code. The Python rules that the contracts
 are tested against stand in for the chain.

@@ -24,8 +24,10 @@ from tier_local.evaluation.results import FEDERATED
 from tier_local.files import make_output_folder
 from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.runners.in_process import build_site_file
-from tier_local.runners.site_pool import count_cores, plan_workers
+from tier_local.runners.site_pool import count_cores, plan_workers, preload_workers
+from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
+from tier_local.site.policy.resources import VISIBLE_GPUS
 from tier_local.site.simulated import ApprovalOptions
 from tier_local.tasks.check import CheckResult
 from tier_local.tasks.task import Task
@@ -118,9 +120,11 @@ def simulate(
         )
     if threads is not None and not 1 <= threads <= _MAX_THREADS:
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
-    layout = RunLayout(_create_folder(out))
+    layout, preloading = RunLayout(_create_folder(out)), ExitStack()
     with ExitStack() as on_error:
         on_error.callback(shutil.rmtree, layout.folder)
+        if not deployed:
+            on_error.push(preloading).enter_context(preload_workers(threads or 1))
         folders = _place_records(task, data, partitioner, site_column, network_column, mapping, layout.data)
         alone = list(folders if baselines is True else baselines or ())
         if unknown := {*alone, *malicious} - folders.keys():
@@ -147,7 +151,7 @@ def simulate(
             external=validating,
         )
         consortium.require_playable()
-        _require_daily_limits(consortium, deployed=deployed)
+        _require_daily_limits(consortium)
         if personalize:
             consortium.require_test_records()
         relaxed = consortium.list_relaxed_rules()
@@ -157,7 +161,7 @@ def simulate(
         on_error.pop_all()
     print_status(consortium.describe_consent())
     try:
-        with _start(task, consortium, malicious, deployed=deployed) as running:
+        with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
             for result in running.play():
                 save_round(run, result)
                 print_status(str(run.rounds[-1]))
@@ -173,8 +177,11 @@ def simulate(
         if personalize:
             add_hospital_runs(run, consortium, result.model, task.columns)
     finally:
-        # People pass runs around, so no copy of the records stays in one.
+        # People pass runs around, so neither the records nor a hospital's own updates stay in one.
         shutil.rmtree(layout.data, ignore_errors=True)
+        for site in (site for network in consortium.networks.values() for site in network.sites):
+            assert site.state_folder is not None
+            delete_checkpoints(site.state_folder)
     return run
 
 
@@ -285,14 +292,11 @@ def _add_external(
     return merged, [path for each in written.values() for path in each.values()]
 
 
-def _require_daily_limits(consortium: Consortium, *, deployed: bool) -> None:
+def _require_daily_limits(consortium: Consortium) -> None:
     """Raise `InvalidInputError` unless every hospital's policy permits all of its work within one day."""
     spec, terms, networks = consortium.task.spec, consortium.task.terms, consortium.training_folders
-    # Nobody can foresee a chain's draws, which may choose a network every time.
-    draws = [
-        (list(networks), list(networks)) if deployed else draw_networks(spec, terms, number, networks)
-        for number in range(1, terms.rounds + 1)
-    ]
+    # A chain's draws cannot be foreseen, but choose each network about as often as these.
+    draws = [draw_networks(spec, terms, number, networks) for number in range(1, terms.rounds + 1)]
     for network, folders in networks.items():
         policies = consortium.read_policies(network)
         for site in folders:
@@ -306,8 +310,8 @@ def _require_daily_limits(consortium: Consortium, *, deployed: bool) -> None:
             ):
                 raise InvalidInputError(
                     f"{daily.setting} is {daily.limit:,} at {network}/{site}, but {terms.rounds} round(s) "
-                    f"may take {daily.needed:,} there, so a real consortium would need up to {daily.days} "
-                    "days. Simulate fewer rounds, or raise the limit with --policy (in Python, policy)"
+                    f"may need {daily.needed:,}, so a real consortium would take up to {daily.days} days. "
+                    "Simulate fewer rounds, or lift the limit, as with --policy max_replies_per_day=null"
                 )
 
 
@@ -323,7 +327,7 @@ def _start(
         with deploy_consortium(consortium, backends) as running:
             yield running
     else:
-        workers = _plan_workers(task, consortium)
+        workers = _choose_workers(task, consortium)
         with (
             progress_bars() as update,
             closing(InProcessConsortium(consortium, backends, update, workers)) as local,
@@ -331,13 +335,13 @@ def _start(
             yield local
 
 
-def _plan_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
+def _choose_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
     """Return the workers for a consortium's hospitals, and say how to use any cores that they leave idle."""
     cost, threads = task.load_kind().estimate_cost(consortium.task.spec), consortium.threads
     model_bytes = cost.get("weight_bytes", 0) + cost.get("step_cpu_memory_bytes", 0)
     workers = plan_workers(sum(map(len, consortium.training_folders.values())), threads, int(model_bytes))
     status = f"{len(workers)} hospital(s) at a time, with {threads} CPU thread(s) each"
-    if "CUDA_VISIBLE_DEVICES" not in workers[0] and (max_threads := count_cores() // len(workers)) > threads:
+    if VISIBLE_GPUS not in workers[0] and (max_threads := count_cores() // len(workers)) > threads:
         status += f"; --threads {max_threads} would use all cores"
     print_status(status)
     return workers

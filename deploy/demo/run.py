@@ -1,6 +1,5 @@
 """One run of the demo, from an empty folder to the report. ``DemoRun.run`` lists the steps."""
 
-import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -40,6 +39,7 @@ from tier_local.models import model_cache
 from tier_local.models.float32_copy import write_float32_copy
 from tier_local.models.model_size import count_parameters
 from tier_local.run import Run
+from tier_local.runners.site_pool import count_cores
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.resources import within_free_memory
 from tier_local.site.simulated import ApprovalOptions
@@ -264,7 +264,7 @@ class DemoRun:
 
     def _add_baselines(self, consortium: Consortium, run: Run, evaluator: BackgroundEvaluator) -> Evaluation:
         self.console.print("Training the baselines: each network alone, and centrally")
-        add_baselines(run, replace(consortium, threads=len(os.sched_getaffinity(0))), consortium.networks)
+        add_baselines(run, replace(consortium, threads=count_cores()), consortium.networks)
         evaluator.add({name: run.load_adapter(name) for name in run.adapters if name != FEDERATED})
         return evaluator.wait()
 

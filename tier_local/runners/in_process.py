@@ -116,7 +116,7 @@ class SiteHost(Protocol):
         """Free the model and the tokenized records."""
 
 
-class _ThisProcess:
+class _SerialHost:
     """`SiteHost` whose sites take turns on one loaded model. Not thread-safe."""
 
     def __init__(self) -> None:
@@ -144,7 +144,7 @@ class InProcessRunner:
     """
 
     def __init__(self, on_progress: OnProgress = lambda *_: None, host: SiteHost | None = None) -> None:
-        self._on_progress, self._host = on_progress, host or _ThisProcess()
+        self._on_progress, self._host = on_progress, host or _SerialHost()
 
     def __call__(
         self, network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
@@ -273,7 +273,7 @@ class _LocalSites:
     def _call(
         self, sites: Collection[str], request: Request, folder: Path
     ) -> Iterator[tuple[str, Reply, int]]:
-        """Yield the sites in order, with their replies and fetched bytes. None works before it must."""
+        """Yield each site's name, reply and fetched bytes, in name order. A serial host works lazily."""
         message, deadline_unix_s = encode_request(request), self.job.deadline_unix_s
         calls = [SiteCall(self._files[site], message, folder, deadline_unix_s) for site in sorted(sites)]
         for site, response in zip(sorted(sites), self._host.serve(calls, self._update_progress), strict=True):

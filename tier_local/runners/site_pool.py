@@ -13,26 +13,30 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
+from collegium.system import forking
 from collegium.system.garbage_collection import reduce_full_collections
 from collegium.system.processes import die_with_parent, kill_group
+from tier_local.devices import count_gpus
 from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.report import Progress
 from tier_local.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.in_process import Cancelled, SiteCall, SiteResponse
 from tier_local.site.cache import SiteCache
-from tier_local.site.policy.resources import measure_free_bytes
+from tier_local.site.policy.resources import VISIBLE_GPUS, measure_free_bytes
 from tier_local.site.settings import SiteFile
 
 _PROCESS_BYTES = 2 << 30
 """A worker's memory beside its model and a step: libraries, records and cached activations."""
 _EXIT_TIMEOUT_S = 10.0
-_VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
+_DEADLINE_GRACE_S = 60.0
+"""A worker checks the deadline itself, but only between two steps."""
 
 
 def count_cores() -> int:
@@ -42,7 +46,7 @@ def count_cores() -> int:
 
 
 def plan_workers(sites: int, threads: int, model_bytes: int) -> list[dict[str, str]]:
-    """Return the environment variables of each worker that this machine has room for, and at least one's.
+    """Return the environment variables of each worker that fits this machine. There is at least one.
 
     Args:
         sites: The number of sites, beyond which workers would be idle.
@@ -53,9 +57,22 @@ def plan_workers(sites: int, threads: int, model_bytes: int) -> list[dict[str, s
 
     count, variables = min(sites, count_cores() // threads), {"OMP_NUM_THREADS": str(threads)}
     if gpus := torch.cuda.device_count():
-        names = os.environ[_VISIBLE_GPUS].split(",") if _VISIBLE_GPUS in os.environ else range(gpus)
-        return [variables | {_VISIBLE_GPUS: str(name)} for name in names[: max(1, min(count, gpus))]]
+        names = os.environ[VISIBLE_GPUS].split(",") if VISIBLE_GPUS in os.environ else range(gpus)
+        return [variables | {VISIBLE_GPUS: str(name)} for name in names[: max(1, min(count, gpus))]]
     return [variables] * max(1, min(count, measure_free_bytes() // (_PROCESS_BYTES + model_bytes)))
+
+
+def preload_workers(threads: int) -> AbstractContextManager[None]:
+    """Import the workers' libraries on a spare core, so that a `SitePool` in this context starts at once.
+
+    Args:
+        threads: The CPU threads of one worker.
+    """
+    # On a GPU, some of these libraries initialize CUDA, which a fork then cannot use.
+    if count_gpus() or count_cores() < 2 * threads:
+        return nullcontext()
+    environment = _build_environment({"OMP_NUM_THREADS": str(threads)})
+    return forking.fork_server([__name__, "tier_local.training.learner"], environment)
 
 
 class SitePool:
@@ -100,7 +117,10 @@ class SitePool:
             with suppress(ConnectionError):
                 connection.send(queue)
         while busy := [connection for connection, queue in queues.items() if queue]:
-            ready = wait(busy)
+            ready = wait(busy, _DEADLINE_GRACE_S)
+            if not ready and time.time() > calls[0].deadline_unix_s:
+                self.close()
+                raise Cancelled("the deadline has passed, and a worker does not respond")
             for connection in filter(ready.__contains__, busy):
                 site = queues[connection][0].site.site
                 try:
@@ -136,24 +156,28 @@ class _Worker:
     def __init__(self, variables: Mapping[str, str]) -> None:
         ours, theirs = socket.socketpair()
         with theirs:
-            self.process = subprocess.Popen(
-                [sys.executable, "-P", "-m", __name__, str(os.getpid()), str(theirs.fileno())],
-                env={**SITE_ENVIRONMENT, **os.environ, **variables},
-                pass_fds=[theirs.fileno()],
-                stdin=subprocess.DEVNULL,
+            self.process = forking.popen(
+                [sys.executable, "-P", "-m", __name__, str(os.getpid())],
+                env=_build_environment(variables),
+                stdin=theirs.fileno(),
                 # Ctrl-C then reaches only the caller, which closes the pool.
                 start_new_session=True,
             )
         self.connection, self.lock = Connection(ours.detach()), threading.Lock()
 
 
-def _run_worker(parent_pid: int, descriptor: int) -> None:
-    # By an exception, so that the cache deletes the copies of the records that plugins' trainers have.
+def _build_environment(variables: Mapping[str, str]) -> dict[str, str]:
+    return {**SITE_ENVIRONMENT, **os.environ, **variables}
+
+
+def _run_worker(parent_pid: int) -> None:
+    # Exit through `SystemExit`, so that the cache deletes plugin trainers' copies of the records.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     die_with_parent(parent_pid)
     reduce_full_collections()
-    os.set_inheritable(descriptor, False)
-    connection = Connection(descriptor)
+    # A plugin's process must not inherit the connection.
+    connection = Connection(os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     with closing(SiteCache()) as cache, suppress(EOFError, ConnectionError):
         while True:
             for call in connection.recv():
@@ -164,4 +188,4 @@ def _run_worker(parent_pid: int, descriptor: int) -> None:
 
 
 if __name__ == "__main__":
-    _run_worker(*map(int, sys.argv[1:]))
+    _run_worker(int(sys.argv[1]))

@@ -23,7 +23,7 @@ _FREE_MEMORY_FRACTION = 0.95
 _UNRECLAIMABLE_FIELDS = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "PageTables", "Hugetlb")
 """Fields of /proc/meminfo that count memory the kernel cannot reclaim."""
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
-_VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
+VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
 
 _policy_limit_bytes: int | None = None
 """The memory limit of the policy that was last applied to this process."""
@@ -40,11 +40,11 @@ def hide_gpus(limits: ResourceLimits) -> None:
     global _before_hiding, _were_gpus_hidden
     if limits.gpu_memory_fraction is None:
         if _before_hiding is None:
-            _before_hiding = {name: value for name, value in os.environ.items() if name == _VISIBLE_GPUS}
-        os.environ[_VISIBLE_GPUS], _were_gpus_hidden = "", True
+            _before_hiding = {name: value for name, value in os.environ.items() if name == VISIBLE_GPUS}
+        os.environ[VISIBLE_GPUS], _were_gpus_hidden = "", True
     elif _before_hiding is not None:
-        if os.environ.get(_VISIBLE_GPUS) == "":
-            del os.environ[_VISIBLE_GPUS]
+        if os.environ.get(VISIBLE_GPUS) == "":
+            del os.environ[VISIBLE_GPUS]
             os.environ.update(_before_hiding)
         _before_hiding = None
 

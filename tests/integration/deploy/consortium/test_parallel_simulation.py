@@ -60,6 +60,7 @@ def test_a_language_model_is_the_same_with_any_number_of_workers(tmp_path: Path)
     assert one.rounds[-1].outcome == "final"
     assert (one.rounds, one.validation) == (three.rounds, three.validation)
     assert not list_workers(psutil.Process())
+    assert not list(tmp_path.rglob("*.optimizer"))
 
 
 def test_networks_with_equally_named_hospitals_mask_their_sums_on_shared_workers(tmp_path: Path) -> None:
