@@ -36,7 +36,7 @@ class Format:
 
     @property
     def tag(self) -> str:
-        """The value of a document's `SCHEMA_KEY`, such as `collegium.task/2`."""
+        """The value of a document's `SCHEMA_KEY`, such as `collegium.task/3`."""
         return f"collegium.{self.name}/{self.version}"
 
     def parse_version(self, tag: object) -> int:

@@ -1,4 +1,4 @@
-"""The bytes on a hospital's link: the format of inner rounds, their cost, and how many are worth it."""
+"""Traffic between a server and its sites: file format, bytes per round, and the limit on inner rounds."""
 
 from contracts.adapter.delta_file import DeltaFormat
 from contracts.adapter.manifest import Manifest
@@ -7,7 +7,7 @@ from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import TaskSpec
 
 BYTES_PER_STEP = 1_000_000
-"""The transfers that a training step may add: at 100 Mbit/s, a fifth of a step of 0.4 s."""
+"""Traffic budget per training step. At 100 Mbit/s it takes 0.08 s, a fifth of a 0.4 s step."""
 
 
 def compresses_inner_rounds(spec: TaskSpec) -> bool:

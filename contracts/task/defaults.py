@@ -18,7 +18,7 @@ Settings = Mapping[str, Any]
 MAX_FREE_TEXT_RATE = 1e-4
 """The highest default for LoRA on free text. Twenty times this made a model repeat its records' secrets."""
 LANGUAGE_GRAD_NORM = 100.0
-"""Clips only outliers. The usual 1 shortens every batch's gradient, and most those with a rare label."""
+"""`max_grad_norm` for language models. A limit of 1 clips every batch, most of all with a rare label."""
 PRIVATE_RATE_FACTOR = 4.5
 """Adam scales a step by its noise, and there are few steps, so a base model needs a higher learning rate."""
 MAX_DRAFTED_TOLERANCE_NATS = 0.4

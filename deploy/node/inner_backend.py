@@ -21,7 +21,7 @@ from tier_local.network import Network
 from tier_local.runners import commands
 from tier_local.runners.network_checks import network_checks
 from tier_local.runners.network_status import get_network_status, offer_tasks
-from tier_local.runners.production import KeptLogin, run_deployed
+from tier_local.runners.production import PersistentSession, run_deployed
 from tier_local.site.policy.network_policy import build_network_policy
 
 
@@ -35,7 +35,7 @@ class LocalTierBackend:
 
     def __init__(self, settings_file: Path, runner: commands.Runner | None = None) -> None:
         self._settings_file, self._runner = settings_file, runner
-        self._login = KeptLogin()
+        self._login = PersistentSession()
 
     def preload(self) -> None:
         """Import NVFlare's admin API, so that no job has to."""
@@ -97,7 +97,7 @@ class LocalTierBackend:
             return get_network_status(Network.read(self._settings_file))
 
     def _select_round_runner(self, network: Network) -> commands.Runner | None:
-        """Let the jobs of rounds share a login. The other jobs are rare, and commands run them too."""
+        """Return a runner for training and voting, which in production reuses the NVFlare session."""
         if self._runner is None and network.environment == "production":
             return partial(run_deployed, login=self._login)
         return self._runner

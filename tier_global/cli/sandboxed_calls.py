@@ -31,7 +31,8 @@ from tier_global.node.worker import Worker, serve
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 _QUERY_TIMEOUT_S = 120.0
-_CHECK_TIMEOUT_S = 4000.0
+JOB_TIMEOUT_S = 4000.0
+"""For a call that may run a job at the hospitals."""
 _T = TypeVar("_T")
 
 
@@ -47,7 +48,7 @@ def run_inner_checks(
     config: NodeConfig, spec: TaskSpec | None, *, must_run: bool, rounds: int
 ) -> list[Check]:
     """Call `InnerBackend.checks` in a sandbox. Raises `InnerJobError` if that fails."""
-    return call_in_sandbox(config, partial(_check, spec, must_run, rounds), list[Check], _CHECK_TIMEOUT_S)
+    return call_in_sandbox(config, partial(_check, spec, must_run, rounds), list[Check], JOB_TIMEOUT_S)
 
 
 def _check(spec: TaskSpec | None, must_run: bool, rounds: int, backend: InnerBackend) -> list[Check]:
@@ -56,7 +57,7 @@ def _check(spec: TaskSpec | None, must_run: bool, rounds: int, backend: InnerBac
 
 
 class NetworkQuery:
-    """The frequent, short calls of `InnerBackend`, which share one sandboxed process. For one thread."""
+    """Client for `InnerBackend.status` and `offer`, which share one sandboxed worker. Not thread-safe."""
 
     def __init__(self, config: NodeConfig) -> None:
         self._config, self._worker = config, Worker[InnerBackend](partial(_launch, config))

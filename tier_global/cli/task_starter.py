@@ -14,13 +14,12 @@ from contracts.task import TaskSpec
 from tier_global.cli.hub_link import connect_hub, open_operator_client
 from tier_global.cli.membership import Member
 from tier_global.cli.retries import JobSlots, Retries, StartThread
-from tier_global.cli.sandboxed_calls import call_in_sandbox, run_inner_checks
+from tier_global.cli.sandboxed_calls import JOB_TIMEOUT_S, call_in_sandbox, run_inner_checks
 from tier_global.cli.task_tracker import TaskTracker
 from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 
-_STEP_TIMEOUT_S = 4000.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 20.0, 300.0
 _APPROVAL_TTL_S = 600
 """The hub can hold an approval back for this long, and relay it after the operator has refused.
@@ -88,7 +87,7 @@ class TaskStarter:
                 failures = format_checks(each for each in checks if each.state == "failed")
                 raise InnerJobError("the dry run failed", failures)
             # A call of its own, in a process that the network's server has never talked to.
-            policy = call_in_sandbox(config, methodcaller("network_policy"), NetworkPolicy, _STEP_TIMEOUT_S)
+            policy = call_in_sandbox(config, methodcaller("network_policy"), NetworkPolicy, JOB_TIMEOUT_S)
             with self._nonce_lock:
                 # The operator may have refused in the meantime.
                 if not decisions.is_approved(task, review.terms.digest):
@@ -115,7 +114,7 @@ class TaskStarter:
         if digest not in self._counts:
             with self._slots.take(is_slow=True):
                 count = methodcaller("count", spec)
-                self._counts[digest] = call_in_sandbox(config, count, DatasetStatistics, _STEP_TIMEOUT_S)
+                self._counts[digest] = call_in_sandbox(config, count, DatasetStatistics, JOB_TIMEOUT_S)
         # The operator may have refused during the count.
         if decisions.read(digest) is not None:
             return

@@ -50,7 +50,7 @@ _MIN_POLL_INTERVAL_S = 0.2
 _BUSY_WAIT_S = 10
 """Timeout of a long poll while a task runs. A killed task is noticed only between polls."""
 _FINISH_WAIT_S = 1.0
-"""Flower can offer a run's next task just before the last one's worker is idle again."""
+"""Time to wait for a busy worker, because Flower can offer the next task just before the last one ends."""
 _MAX_TOKEN_BYTES = 4096
 
 log = logging.getLogger("collegium.node")
@@ -172,7 +172,7 @@ class _Worker:
     connection: socket.socket
     """Carries tokens to the worker, and one byte back for each finished task."""
     fingerprint: object = None
-    """Of its sandbox."""
+    """Its sandbox's `Sandbox.fingerprint`."""
     token: str | None = None
     idle_since_s: float = 0.0
 

@@ -34,7 +34,7 @@ from tier_global.supernode.client_app import app, build_failure_reply
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 _IDLE_TIMEOUT_S = 900.0
-"""When an idle worker ends, and with it its inner worker and their sessions."""
+"""Idle timeout of a worker, and so of its inner worker and their sessions."""
 
 log = logging.getLogger("collegium.node")
 

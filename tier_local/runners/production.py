@@ -45,7 +45,11 @@ _KEEPALIVE_S = 300.0
 
 
 def run_deployed(
-    network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path, login: "KeptLogin | None" = None
+    network: Network,
+    job: Job,
+    inputs: Mapping[str, Buffer],
+    out: Path,
+    login: "PersistentSession | None" = None,
 ) -> tuple[Outcome, memoryview | None]:
     """Run a job on the network's deployed NVFlare server, and wait for it to finish.
 
@@ -127,7 +131,7 @@ def connect(network: Network, deadline_unix_s: float) -> Iterator[tuple[Any, Dis
         yield session, connect_dispatcher(session.api.cell)
 
 
-class KeptLogin:
+class PersistentSession:
     """One network's admin session, kept from job to job, because logging in and out takes a second.
 
     NVFlare's threads stay too, so the process must end by a signal or with `os._exit`.
@@ -151,6 +155,7 @@ class KeptLogin:
         if self._kept is None:
             logout = contextlib.ExitStack()
             self._kept = logout, *logout.enter_context(connect(network, deadline_unix_s))
+        # Forget the session during the block, so that an error logs out. Keep it again on success.
         (logout, session, dispatcher), self._kept = self._kept, None
         with logout:
             yield session, dispatcher

@@ -111,8 +111,8 @@ class AdapterLoader:
             adapters = SiteAdapters({PARENT: self._apply_delta(previous, request.delta)}, {PARENT: PARENT})
         else:
             adapters = self._load_files(check_permitted)
-        is_followed = request.inner_round.number < self._spec.training.inner_rounds
-        if isinstance(request, Train) and is_followed and compresses_inner_rounds(self._spec):
+        has_next_inner_round = request.inner_round.number < self._spec.training.inner_rounds
+        if isinstance(request, Train) and has_next_inner_round and compresses_inner_rounds(self._spec):
             self._cache.starts[self._owner] = adapters.distinct[PARENT]
         return adapters
 

@@ -213,7 +213,7 @@ class RoundCheckpoints:
         atomic_write(self._receipt_file, receipt.model_dump_json().encode(), is_private=True)
 
     def _read(self, path: Path) -> tuple[dict[str, Any], list[Tensors]]:
-        """Return a file's header and tensors; or delete it, and return neither, if it is of no use."""
+        """Return a file's header and tensors, or empty ones. Delete it if it is damaged or out of date."""
         try:
             with path.open("rb") as file:
                 data = map_file(file)

@@ -113,8 +113,8 @@ def draft(
         secure_aggregation: Show each network's server only sums.
         robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
             learns little from a network with unusual patients.
-        blocks: Adapt only this many top blocks of a causal language model, at a higher learning rate. That is
-            much faster, but learns less. Default: all.
+        blocks: Adapt only this many top blocks of a causal language model, which is much faster, but learns
+            less. The learning rate rises to make up for that, except for free text. Default: all.
         freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
         start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
@@ -251,7 +251,7 @@ def draft(
         if config is not None and epsilon is None:
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
-    task = _fit_to_links(task, folder, warn)
+    task = _plan_transfers(task, folder, warn)
     _report(task, warn)
     return task
 
@@ -383,7 +383,7 @@ def _outline_adapter(task: Task, spec: TaskSpec, model_folder: Path | None) -> T
     return task.load_kind().create_initial_adapter(spec)
 
 
-def _fit_to_links(task: Task, model_folder: Path | None, warn: Callable[[str], None]) -> Task:
+def _plan_transfers(task: Task, model_folder: Path | None, warn: Callable[[str], None]) -> Task:
     """Limit the inner rounds by the adapter's size, and show what a round transfers in both tiers."""
     # Imported late, because it needs torch.
     from tier_local.models.language_model import ARCHITECTURE_ERRORS

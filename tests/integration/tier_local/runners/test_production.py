@@ -60,7 +60,7 @@ from tier_local.provisioning.provision import (
 from tier_local.runners import commands
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, get_running_pid, serve
-from tier_local.runners.production import KeptLogin, connect
+from tier_local.runners.production import PersistentSession, connect
 from tier_local.site.final_models import iter_final_model
 from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.site.policy.schema import read_policy
@@ -261,7 +261,7 @@ def test_delivery_shares_its_standing_job_with_validation(federation: Federation
 
 
 def test_a_kept_login_is_reused_until_its_session_ends(federation: Federation) -> None:
-    network, login, sessions = Network.read(federation.network_file("deployed.json")), KeptLogin(), []
+    network, login, sessions = Network.read(federation.network_file("deployed.json")), PersistentSession(), []
     for must_end in (False, True, True):
         with login.connect(network, time.time() + 60) as (session, _):
             session.list_jobs()
