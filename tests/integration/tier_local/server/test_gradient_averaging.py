@@ -14,8 +14,10 @@ from tests.support.local_world import LocalWorld, make_world, write_records
 from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
 from tests.support.world_network import WorldNetwork
+from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Example
 from tier_local.messages import is_failure
+from tier_local.models import model_cache
 from tier_local.rules import Rule
 from tier_local.site.policy import budgets, consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
@@ -56,11 +58,9 @@ def test_result_matches_central_training_on_the_joined_batches(
     # The first hospital's 40 examples are capped at 25, and the second has 20.
     joined = [5 * [*large] + 4 * [*small] for large, small in zip(batches[::2], batches[1::2], strict=True)]
     monkeypatch.setattr(learner, "infinite_batches", lambda *_: iter(joined))
-    assert network.runner._cache.learner is not None
+    loaded = Learner(load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache)), spec, 1)
     examples = list(dict.fromkeys(example for batch in joined for example in batch))
-    central = network.runner._cache.learner.train(
-        network.parent.adapter, examples, "", 2, lambda *_: None
-    ).tensors
+    central = loaded.train(network.parent.adapter, examples, "", 2, lambda *_: None).tensors
     for name, expected in central.items():
         moved = np.linalg.norm(expected - network.parent.adapter[name])
         assert np.linalg.norm(federated[name] - expected) < 1e-3 * moved
