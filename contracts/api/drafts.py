@@ -81,7 +81,7 @@ class TaskDraft(BaseModel):
     An `early_stopping_rounds` of 0 turns early stopping off, which is the default with differential privacy,
     and with the schedule `warmup_stable_decay`.
 
-    LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.0001,
+    LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.00008,
     because higher rates memorize records.
     """
 

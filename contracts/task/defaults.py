@@ -15,8 +15,8 @@ from contracts.task.tags import Tags, get_tags
 Settings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
 
-MAX_FREE_TEXT_RATE = 1e-4
-"""The highest default for LoRA on free text. Twenty times this made a model repeat its records' secrets."""
+MAX_FREE_TEXT_RATE = 8e-5
+"""The highest default for LoRA on free text. At 2e-3, a model repeated its records' secrets."""
 LANGUAGE_GRAD_NORM = 100.0
 """`max_grad_norm` for language models. A limit of 1 clips every batch, most of all with a rare label."""
 PRIVATE_RATE_FACTOR = 4.5

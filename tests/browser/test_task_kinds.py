@@ -84,7 +84,7 @@ def test_the_default_learning_rate_follows_the_kind(tabs: Tabs, tmp_path: Path) 
         page.goto("/tasks/new")
         page.locator("[name=name]").fill("letters")
         page.locator("[value=next]").click()
-        for kind, rate in (("template", template.training.learning_rate), ("chat", 1e-4)):
+        for kind, rate in (("template", template.training.learning_rate), ("chat", 8e-5)):
             page.locator(f"[name=kind][value={kind}]").check()
             page.locator("[value=next]").click()
             expect(page.locator("[name=learning_rate]")).to_have_attribute("placeholder", str(rate))

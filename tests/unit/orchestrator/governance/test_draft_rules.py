@@ -90,11 +90,11 @@ def test_early_stopping_is_on_by_default_and_can_be_turned_off() -> None:
 @pytest.mark.parametrize(
     ("fields", "template", "rate"),
     [
-        ({}, TEMPLATE, 1e-4),
+        ({}, TEMPLATE, 8e-5),
         ({"learning_rate": "0.01"}, TEMPLATE, 0.01),
         (CHOICES, TEMPLATE, 0.1),
         ({"kind": "template"}, TEMPLATE, 0.1),
-        ({"kind": "template"}, changed(TEMPLATE, data={"kind": "chat", "max_tokens": 8}), 1e-4),
+        ({"kind": "template"}, changed(TEMPLATE, data={"kind": "chat", "max_tokens": 8}), 8e-5),
         ({"rounds": 1}, make_private(TEMPLATE), 0.1),
     ],
 )
