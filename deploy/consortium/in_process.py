@@ -224,8 +224,9 @@ class InProcessConsortium:
     def _attest(self, state: "_Round", candidate: scoring.Candidate, node: str) -> int:
         if candidate.digest not in state.losses_nats[node]:
             state.losses_nats[node] = self._evaluate(state, node, [candidate])
+        losses_nats, tolerance = state.losses_nats[node], self._terms.tolerance_micronats
         return scoring.score_aggregate(
-            self._spec, state.parent, candidate, state.losses_nats[node], self._terms.tolerance_micronats
+            self._spec, state.parent, candidate, losses_nats, tolerance, state.number
         )
 
     def _evaluate(

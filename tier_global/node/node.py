@@ -426,13 +426,16 @@ class Node:
         if not {parent_digest, candidate.digest} <= losses_nats.keys():
             losses_nats = self._evaluate(work, [candidate])
         tolerance = self.chain.task(request.task).terms.tolerance_micronats
+        score = score_aggregate(
+            work.spec, work.parent, candidate, losses_nats, tolerance, work.schedule_round
+        )
         attestation = Attestation(
             node=self._address,
             task=request.task,
             round=request.round,
             context=work.view.context,
             aggregate_digest=digest,
-            score_micronats=score_aggregate(work.spec, work.parent, candidate, losses_nats, tolerance),
+            score_micronats=score,
         )
         seconds = {"attest": self.clock.now_unix_s() - started_unix_s}
         return StoredAttestation(attestation=attestation, seconds=seconds)

@@ -277,18 +277,27 @@ def compute_harm_scale(spec: TaskSpec, round_number: int) -> float:
 
 
 def score_aggregate(
-    spec: TaskSpec, parent: Parent, aggregate: Candidate, losses_nats: LossByDigest, tolerance_micronats: int
+    spec: TaskSpec,
+    parent: Parent,
+    aggregate: Candidate,
+    losses_nats: LossByDigest,
+    tolerance_micronats: int,
+    round_number: int,
 ) -> int:
     """Return the score to attest: by how much the aggregate lowers the voter's loss, in micronats.
 
     On a dozen records, a good model can lose to an untrained one by chance, and on the same records it would
     in every round. While the parent is untrained, a small rise within the terms' tolerance scores 0.
 
-    So does any rise within the tolerance in a private task without a base model. Its rounds gain much less
-    than a vote's noise, which would otherwise reject up to half of them, and waste their budget.
+    So does any rise within the tolerance where noise hides a round's gain, because every rejection would
+    discard that gain: in a private task without a base model, and until the last round of a schedule that
+    holds the learning rate.
     """
     score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
-    if spec.privacy is not None and spec.is_from_scratch and -tolerance_micronats <= score < 0:
+    schedule = spec.training.schedule
+    is_rate_held = schedule.shape == "warmup_stable_decay" and round_number < (schedule.rounds or 0)
+    is_noisy = is_rate_held or (spec.privacy is not None and spec.is_from_scratch)
+    if is_noisy and -tolerance_micronats <= score < 0:
         return 0
     if score < 0 and spec.privacy is None and _is_untrained(spec, parent):
         return 0 if score >= -min(tolerance_micronats, _MAX_CHANCE_MICRONATS) else score

@@ -171,8 +171,8 @@ def test_only_an_untrained_parent_gives_way_to_a_slightly_higher_loss(
     changes = {"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
     spec = SPEC.model_copy(update=changes | {"privacy": privacy})
     parent, aggregate = read_parent(spec, digest, initial), Candidate("accepted", "key")
-    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}, 50_000) == expected
-    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": 1.2}, 400_000) == -200_000
+    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}, 50_000, 1) == expected
+    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": 1.2}, 400_000, 1) == -200_000
 
 
 @pytest.mark.parametrize(("loss", "expected"), [(0.9, 100_000), (1.3, 0), (1.5, -500_000), (math.nan, -8e6)])
@@ -182,7 +182,25 @@ def test_noise_within_the_tolerance_does_not_reject_a_private_model_from_scratch
     base_model = SPEC.base_model.model_copy(update={"source": NoSource(kind="none")})
     spec = SPEC.model_copy(update={"base_model": base_model, "privacy": PRIVACY})
     losses = {PARENT.digest: 1, "key": loss}
-    assert score_aggregate(spec, PARENT, Candidate("accepted", "key"), losses, 400_000) == expected
+    assert score_aggregate(spec, PARENT, Candidate("accepted", "key"), losses, 400_000, 1) == expected
+
+
+@pytest.mark.parametrize(
+    ("shape", "round_number", "loss", "expected"),
+    [
+        ("warmup_stable_decay", 4, 1.05, 0),
+        ("warmup_stable_decay", 4, 1.2, -200_000),
+        ("warmup_stable_decay", 5, 1.05, -50_000),
+        ("cosine", 4, 1.05, -50_000),
+    ],
+)
+def test_a_rise_within_the_tolerance_passes_until_the_last_round_of_a_held_rate(
+    shape: str, round_number: int, loss: float, expected: int
+) -> None:
+    schedule = SPEC.training.schedule.model_copy(update={"shape": shape, "rounds": 5})
+    spec = SPEC.model_copy(update={"training": SPEC.training.model_copy(update={"schedule": schedule})})
+    aggregate, losses = Candidate("accepted", "key"), {PARENT.digest: 1, "key": loss}
+    assert score_aggregate(spec, PARENT, aggregate, losses, 100_000, round_number) == expected
 
 
 def test_opposite_noise_scores_below_zero() -> None:
