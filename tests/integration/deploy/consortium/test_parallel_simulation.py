@@ -75,7 +75,11 @@ def test_networks_with_equally_named_hospitals_mask_their_sums_on_shared_workers
 @pytest.mark.parametrize("victim", ["worker", "parent", "ctrl-c"])
 def test_no_process_outlives_an_interrupted_script(tmp_path: Path, victim: str) -> None:
     (script := tmp_path / "script.py").write_text(_SCRIPT_WITHOUT_MAIN_GUARD)
-    environment = os.environ | {"PYTHONPATH": str(Path(collegium.__file__).parents[1])}
+    # With a spare core, the workers are forks of a server that imports their libraries.
+    environment = os.environ | {
+        "PYTHONPATH": str(Path(collegium.__file__).parents[1]),
+        "OMP_NUM_THREADS": "2",
+    }
     with psutil.Popen(
         [sys.executable, script], cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True
     ) as parent:
