@@ -25,7 +25,6 @@ from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.compression import QuantizedDelta
 
-_CHUNK_BYTES = 1 << 20
 _HEADER_BYTES = 8
 
 
