@@ -14,10 +14,11 @@ Example:
     ```
 """
 
-from collegium._facade import Facade
+from collegium._facade import Facade, require_own_packages
 
 # Not read from the package metadata, which a sandbox can hide and an upgrade changes under running code.
 __version__ = "0.3.0"
 
+require_own_packages("contracts")
 _exports = Facade(__name__, __file__)
 __getattr__, __dir__ = _exports.load, _exports.list_names

@@ -2,12 +2,12 @@
 
 from collegium import plugin as plugin
 from collegium import testing as testing
-from collegium.chain.errors import ChainError as ChainError
-from collegium.chain.provider_check import check_provider as check_provider
 from collegium.client.api import Client as Client
-from collegium.client.errors import HubError as HubError
-from collegium.client.errors import HubRejectedError as HubRejectedError
-from collegium.client.errors import HubUnavailableError as HubUnavailableError
+from collegium.common.chain.errors import ChainError as ChainError
+from collegium.common.chain.provider_check import check_provider as check_provider
+from collegium.common.hub_errors import HubError as HubError
+from collegium.common.hub_errors import HubRejectedError as HubRejectedError
+from collegium.common.hub_errors import HubUnavailableError as HubUnavailableError
 from collegium.task_folder import BuiltTask as BuiltTask
 from collegium.verify.checks import verify_task as verify_task
 from collegium.verify.errors import VerificationError as VerificationError
@@ -16,10 +16,10 @@ from contracts.protocol.deployment import Deployment as Deployment
 from contracts.task import TaskSpec as TaskSpec
 from deploy.consortium.simulation import simulate as simulate
 from deploy.consortium.traffic import estimate_traffic as estimate_traffic
-from tier_local.errors import InvalidInputError as InvalidInputError
-from tier_local.evaluation.results import Evaluation as Evaluation
-from tier_local.run import Run as Run
-from tier_local.tasks.drafting import draft as draft
-from tier_local.tasks.task import Task as Task
+from tier_local.common.errors import InvalidInputError as InvalidInputError
+from tier_local.learning.evaluation.results import Evaluation as Evaluation
+from tier_local.learning.run import Run as Run
+from tier_local.learning.tasks.drafting import draft as draft
+from tier_local.learning.tasks.task import Task as Task
 
 __version__: str

@@ -11,6 +11,21 @@ from pathlib import Path
 
 _EXTRAS = {"tier_local": "hospital", "deploy": "demo"}
 """The extra that has a package's dependencies."""
+PACKAGES = ("contracts", "tier_local", "tier_global", "orchestrator", "deploy")
+"""The packages that are installed beside `collegium`."""
+
+
+def require_own_packages(*names: str) -> None:
+    """Raise `ImportError` if importing one of Collegium's `PACKAGES` would run somebody else's file.
+
+    A script's folder comes first on the import path, so a project's own `deploy.py` hides ours.
+    """
+    root = Path(__file__).resolve().parents[1]
+    for name in names:
+        if spec := find_spec(name):
+            found = Path(next(iter(spec.submodule_search_locations or ()), spec.origin or name))
+            if found.resolve() != root / name:
+                raise ImportError(f"{found} hides Collegium's package `{name}`: rename or move it", name=name)
 
 
 class Facade:
@@ -33,6 +48,7 @@ class Facade:
 
         Raises:
             AttributeError: The module has no such name.
+            ImportError: One of the user's files hides a package that it needs.
             ModuleNotFoundError: It needs an extra that is not installed.
         """
         if name == "__all__":
@@ -42,7 +58,9 @@ class Facade:
         source = self._sources[name]
         if source == self._module:
             return import_module(f"{source}.{name}")
-        extra = _EXTRAS.get(source.partition(".")[0])
+        package = source.partition(".")[0]
+        require_own_packages(*(PACKAGES if package == "deploy" else [package]))
+        extra = _EXTRAS.get(package)
         try:
             # Most of these names import PyTorch only when they are called.
             if extra and find_spec("torch") is None:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Self
 
 from collegium.client.api import Client
-from collegium.system.text_file import read_text
+from collegium.common.system.text_file import read_text
 from contracts.api.council import GovernanceActionResponse
 from contracts.digests import file_digest
 from contracts.errors import InvalidAdapterError

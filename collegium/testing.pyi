@@ -1,2 +1,2 @@
-from tier_local.tasks.conformance import KindCheckError as KindCheckError
-from tier_local.tasks.conformance import check_kind as check_kind
+from tier_local.learning.tasks.conformance import KindCheckError as KindCheckError
+from tier_local.learning.tasks.conformance import check_kind as check_kind

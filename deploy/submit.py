@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, bad_input, print_status
+from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, print_status
 from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import read_json_object
 from orchestrator.cli.models import format_template
 from orchestrator.cli.server import ConfigOption
 from orchestrator.cli.waiting import Wait, action_result
 from tier_local.cli.common import CacheOption, translate_local_errors
-from tier_local.files import DEFAULT_CACHE
+from tier_local.common.files import DEFAULT_CACHE
 
 if TYPE_CHECKING:
     from collegium.task_folder import BuiltTask
-    from tier_local.tasks.task import Task
+    from tier_local.learning.tasks.task import Task
 
 _TASK_HELP = "A draft, such as task.toml, or a folder that `submit --out` wrote."
 
@@ -102,7 +102,7 @@ def add_template(
             built, _ = _read_or_build(task, model_cache, Path(scratch), {})
         elif model and not task:
             _require_hospital_extra()
-            from tier_local.tasks.drafting import draft_template
+            from tier_local.learning.tasks.drafting import draft_template
 
             draft = draft_template(model, model_cache).update(
                 adapter={"rank": rank}, data={"max_tokens": max_tokens} if max_tokens else {}
@@ -128,7 +128,7 @@ def _read_or_build(
             file = error.filename if path.is_dir() and error.filename else path
             raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
     _require_hospital_extra()
-    from tier_local.tasks.task import Task
+    from tier_local.learning.tasks.task import Task
 
     task = Task.load(path, model_cache).update(terms=terms)
     built = _build(task, out)

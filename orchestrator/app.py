@@ -10,10 +10,10 @@ from fastapi import APIRouter, FastAPI, Response
 from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
 
-from collegium.access.refusals import RefusalLog
-from collegium.web import openapi, problems
-from collegium.web.header_limits import HeaderLimitMiddleware
-from collegium.web.headers import HeadersMiddleware
+from collegium.common.access.refusals import RefusalLog
+from collegium.common.web import openapi, problems
+from collegium.common.web.header_limits import HeaderLimitMiddleware
+from collegium.common.web.headers import HeadersMiddleware
 from contracts.protocol.deployment import Deployment
 from orchestrator import dashboard
 from orchestrator.artifacts import routes as artifact_router

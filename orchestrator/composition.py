@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from collegium.access.refusals import RefusalLog
+from collegium.common.access.refusals import RefusalLog
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.grants import Grants

@@ -14,10 +14,14 @@ from urllib.parse import quote, unquote, urlsplit
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from collegium.notifications.notices import DEFAULT_NOTIFY_AFTER_MINUTES, NotifyAfterMinutes, NotifyUrls
-from collegium.system.files import PrivateFileError, read_private
-from collegium.system.privileges import require_root_only
-from collegium.system.settings_file import read_values
+from collegium.common.notifications.notices import (
+    DEFAULT_NOTIFY_AFTER_MINUTES,
+    NotifyAfterMinutes,
+    NotifyUrls,
+)
+from collegium.common.system.files import PrivateFileError, read_private
+from collegium.common.system.privileges import require_root_only
+from collegium.common.system.settings_file import read_values
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.settings_file import settings_file

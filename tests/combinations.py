@@ -27,7 +27,7 @@ from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.local_policies import with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
-from tier_local.models import model_cache
+from tier_local.learning.models import model_cache
 from tier_local.privacy import noise
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy.egress import EgressEvent, read_rows

@@ -52,7 +52,7 @@ _CORE_PATHS = (
     "integration/tier_local/server/test_strategies.py",
     "integration/tier_local/test_combinations.py",
     "integration/orchestrator/test_api.py",
-    "integration/collegium/system/test_sandbox.py",
+    "integration/collegium/common/system/test_sandbox.py",
     "unit",
 )
 SUITES = {
@@ -70,9 +70,9 @@ SUITES = {
             "e2e/test_private_task.py",
             "integration/tier_local/privacy",
             "unit/tier_local/privacy",
-            "integration/collegium/machine/test_api.py",
-            "integration/collegium/machine/test_api_process.py",
-            "integration/collegium/system/test_loopback_sandbox.py",
+            "integration/collegium/common/machine/test_api.py",
+            "integration/collegium/common/machine/test_api_process.py",
+            "integration/collegium/common/system/test_loopback_sandbox.py",
         )
     ),
     "guides": Suite(
@@ -86,13 +86,19 @@ SUITES = {
         ("integration/orchestrator", "integration/collegium", "integration/deploy/hub"), processes=3
     ),
     "federation": Suite(
-        ("e2e", "integration/tier_local/runners", "integration/tier_global", "integration/deploy")
+        (
+            "e2e",
+            "integration/tier_local/runners",
+            "integration/tier_local/nvflare/runners",
+            "integration/tier_global",
+            "integration/deploy",
+        )
     ),
     "plugins": Suite(
         (
-            "integration/tier_local/plugins",
-            "integration/tier_local/test_flock.py",
-            "unit/tier_local/plugins",
+            "integration/tier_local/learning/plugins",
+            "integration/tier_local/extras/test_flock.py",
+            "unit/tier_local/learning/plugins",
         )
     ),
     "training": Suite(("integration/tier_local", "unit/tier_local")),

@@ -2,8 +2,8 @@
 
 from collections.abc import Collection
 
-from collegium.cli.output import CommandError, bad_input
-from collegium.machine.errors import ConflictError, TierError
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.machine.errors import ConflictError, TierError
 
 
 class TierGlobalError(TierError):

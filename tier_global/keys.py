@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from collegium.chain import key_file
-from collegium.system.files import write_private
+from collegium.common.chain import key_file
+from collegium.common.system.files import write_private
 from contracts.protocol.signatures import derive_address, new_private_key
 from tier_global.errors import SetupError
 

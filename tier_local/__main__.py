@@ -4,8 +4,8 @@ import argparse
 import signal
 import sys
 
-from collegium.system.garbage_collection import reduce_full_collections
-from collegium.system.processes import ParentExitedError, die_with_parent
+from collegium.common.system.garbage_collection import reduce_full_collections
+from collegium.common.system.processes import ParentExitedError, die_with_parent
 
 
 def _follow_parent() -> None:

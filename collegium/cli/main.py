@@ -8,11 +8,12 @@ from typing import Annotated
 
 import typer
 
+from collegium._facade import PACKAGES, require_own_packages
 from collegium.cli.plugins import RootGroup
 from collegium.cli.profile import PROFILE_VARIABLE, apply_profile
-from collegium.system.garbage_collection import reduce_full_collections
-from collegium.system.privileges import UnsafePathError
-from collegium.system.redaction import redact_secrets
+from collegium.common.system.garbage_collection import reduce_full_collections
+from collegium.common.system.privileges import UnsafePathError
+from collegium.common.system.redaction import redact_secrets
 
 app = typer.Typer(
     name="collegium",
@@ -50,6 +51,10 @@ def _root(
 def main() -> None:
     """Run the command line. An unexpected exception is summarized with secrets redacted."""
     reduce_full_collections()
+    try:
+        require_own_packages(*PACKAGES)
+    except ImportError as error:
+        sys.exit(f"error: {error}")
     try:
         app()
     except Exception as error:

@@ -21,9 +21,9 @@ from typer.main import get_command
 from typer.utils import get_params_from_function
 
 from collegium.cli.catalog import CATALOG, CommandInfo
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import fail
-from collegium.system.privileges import UnsafePathError, require_root_only
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import fail
+from collegium.common.system.privileges import UnsafePathError, require_root_only
 
 ENTRY_POINT_GROUP = "collegium.commands"
 

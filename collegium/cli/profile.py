@@ -3,9 +3,9 @@
 import os
 from pathlib import Path
 
-from collegium.system.files import atomic_write
-from collegium.system.privileges import require_root_only
-from collegium.system.text_file import read_text
+from collegium.common.system.files import atomic_write
+from collegium.common.system.privileges import require_root_only
+from collegium.common.system.text_file import read_text
 
 PROFILE_VARIABLE = "COLLEGIUM_PROFILE"
 TOKEN_FILE = "token"

@@ -24,4 +24,4 @@ def sandbox(context: typer.Context) -> None:
 
     Usage: collegium hospital sandbox --read FOLDER --write FOLDER --connect PORT -- PROGRAM ARGUMENTS
     """
-    os.execv(sys.executable, [sys.executable, "-P", "-m", "collegium.system.sandbox", *context.args])
+    os.execv(sys.executable, [sys.executable, "-P", "-m", "collegium.common.system.sandbox", *context.args])

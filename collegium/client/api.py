@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from collegium.client import artifacts
-from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.events import Event, EventStream
 from collegium.client.session import Session, parse_response
-from collegium.system.files import atomic_write
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.files import atomic_write
 from contracts.api.base import ResponseModel
 from contracts.api.communication import CommunicationResponse
 from contracts.api.comparison import ComparisonResponse

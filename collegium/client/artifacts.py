@@ -9,11 +9,11 @@ from typing import BinaryIO
 
 from tenacity import RetryCallState, Retrying, retry_if_exception_type
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import MAX_ATTEMPTS, Session
-from collegium.system.files import wait_for_lock
-from collegium.system.privileges import require_root_only
-from collegium.system.retry import build_retrying
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.files import wait_for_lock
+from collegium.common.system.privileges import require_root_only
+from collegium.common.system.retry import build_retrying
 from contracts.digests import format_digest
 
 RESUMABLE_FROM_BYTES = 8 << 20

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import httpx
 
-from collegium.client.errors import HubUnavailableError
 from collegium.client.session import Session
-from collegium.system.retry import backoff_delay_s
+from collegium.common.hub_errors import HubUnavailableError
+from collegium.common.system.retry import backoff_delay_s
 from contracts.api.events import EventResponse
 
 READ_TIMEOUT_S = 45.0

@@ -9,9 +9,9 @@ import httpx
 from pydantic import BaseModel, ValidationError
 from pydantic_core import from_json
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.http.client import UNCOMPRESSED, open_client, require_uncompressed
-from collegium.system.retry import build_retrying
+from collegium.common.http.client import UNCOMPRESSED, open_client, require_uncompressed
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.retry import build_retrying
 from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 TIMEOUT_S = 60.0

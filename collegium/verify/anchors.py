@@ -7,10 +7,10 @@ from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from collegium.chain.client import Rpc
-from collegium.chain.errors import ChainError
-from collegium.chain.logs import iter_log_ranges, parse_log
-from collegium.chain.values import parse_bytes, parse_quantity
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.errors import ChainError
+from collegium.common.chain.logs import iter_log_ranges, parse_log
+from collegium.common.chain.values import parse_bytes, parse_quantity
 from collegium.verify.chain_source import open_rpc
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol import abi

@@ -16,10 +16,10 @@ from typing import IO, Protocol
 
 import httpx
 
-from collegium.chain.address import EndpointUrl
-from collegium.http.client import UNCOMPRESSED, open_client, uncompressed_chunks
-from collegium.http.deadline import deadline
-from collegium.system.privileges import UnsafePathError, require_root_only
+from collegium.common.chain.address import EndpointUrl
+from collegium.common.http.client import UNCOMPRESSED, open_client, uncompressed_chunks
+from collegium.common.http.deadline import deadline
+from collegium.common.system.privileges import UnsafePathError, require_root_only
 from collegium.verify.errors import ArtifactSourceError, VerificationTimeoutError
 from contracts.adapter.manifest import Buffer
 

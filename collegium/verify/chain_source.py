@@ -11,12 +11,12 @@ before that single block is chosen.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from collegium.chain.client import EndpointPool, Rpc
-from collegium.chain.endpoint import Endpoint
-from collegium.chain.errors import ChainError, ContractRevertError, RpcRejectedError
-from collegium.chain.evm_probe import BlockSemantics, probe_block_semantics
-from collegium.chain.logs import Log, iter_log_ranges, parse_log, parse_position
-from collegium.chain.values import parse_bytes, parse_quantity
+from collegium.common.chain.client import EndpointPool, Rpc
+from collegium.common.chain.endpoint import Endpoint
+from collegium.common.chain.errors import ChainError, ContractRevertError, RpcRejectedError
+from collegium.common.chain.evm_probe import BlockSemantics, probe_block_semantics
+from collegium.common.chain.logs import Log, iter_log_ranges, parse_log, parse_position
+from collegium.common.chain.values import parse_bytes, parse_quantity
 from collegium.verify.errors import UnknownTaskError
 from collegium.verify.facts import Block, LoggedEvent, TaskFacts, ViewCall, applies_to_task
 from collegium.verify.verdict import Checkpoint

@@ -8,10 +8,10 @@ import typer
 from click.core import ParameterSource
 from eth_utils.address import is_address
 
-from collegium.chain.key_file import read_key
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import JsonOption
-from collegium.system.text_file import read_text
+from collegium.common.chain.key_file import read_key
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import JsonOption
+from collegium.common.system.text_file import read_text
 from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import (

@@ -10,9 +10,9 @@ from typing import Annotated
 
 import typer
 
-from collegium.chain.key_file import ChainKeyError
-from collegium.cli.exit_codes import ExitCode
-from collegium.system.text_file import read_text
+from collegium.common.chain.key_file import ChainKeyError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.system.text_file import read_text
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
 from collegium.verify.rendering import print_no_verdict
 from contracts.errors import ProtocolError

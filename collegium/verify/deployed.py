@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from collegium.chain.endpoint import Endpoint
+from collegium.common.chain.endpoint import Endpoint
 from collegium.verify.chain_source import ChainSource, open_rpc
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.facts import ViewCall

@@ -10,8 +10,8 @@ from dataclasses import fields, is_dataclass
 from itertools import zip_longest
 from typing import TypeVar
 
-from collegium.chain.address import EndpointUrl
-from collegium.chain.errors import ChainError
+from collegium.common.chain.address import EndpointUrl
+from collegium.common.chain.errors import ChainError
 from collegium.verify.chain_source import ChainSource
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.deployed import check_contracts

@@ -1,6 +1,6 @@
 """Errors that prevent a verdict. A wrong fact is not an error; it is reported in the verdict."""
 
-from collegium.chain.errors import ChainError
+from collegium.common.chain.errors import ChainError
 
 
 class VerificationError(Exception):

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from collegium.chain.evm_probe import BlockSemantics
+from collegium.common.chain.evm_probe import BlockSemantics
 from collegium.verify.verdict import Checkpoint
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment

@@ -7,7 +7,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from collegium.cli.output import print_json
+from collegium.common.cli.output import print_json
 from collegium.verify.verdict import Verdict
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import UNITS_PER_POINT, Fault

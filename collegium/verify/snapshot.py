@@ -9,11 +9,11 @@ from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from collegium.chain.client import Rpc
-from collegium.chain.endpoint import Request
-from collegium.chain.errors import ChainError, ContractRevertError
-from collegium.chain.logs import Log, parse_position
-from collegium.chain.values import parse_array, parse_object
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.endpoint import Request
+from collegium.common.chain.errors import ChainError, ContractRevertError
+from collegium.common.chain.logs import Log, parse_position
+from collegium.common.chain.values import parse_array, parse_object
 from collegium.verify.chain_source import ChainSource, open_rpc
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.facts import TaskFacts

@@ -8,9 +8,9 @@ import typer
 from eth_utils.address import is_address, to_checksum_address
 from rich.console import Console
 
-from collegium.chain.errors import ChainError
-from collegium.cli.exit_codes import ExitCode
-from collegium.system.text_file import read_text
+from collegium.common.chain.errors import ChainError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.system.text_file import read_text
 from collegium.verify.command import (
     DeploymentOption,
     RpcUrlsOption,

@@ -85,8 +85,8 @@ class BaseModelSpec(SpecModel):
     """The base model of a task.
 
     ``digest`` covers everything that affects the model's output: weights, configuration, tokenizer and chat
-    template (see ``tier_local.models.model_files``). A network with different files detects that before
-    training. Without a pretrained model, it is all zeros.
+    template (see ``tier_local.learning.models.model_files``). A network with different files detects that
+    before training. Without a pretrained model, it is all zeros.
     """
 
     source: Annotated[HubSource | PackageSource | FolderSource | NoSource, Field(discriminator="kind")]

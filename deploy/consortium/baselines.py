@@ -11,13 +11,13 @@ from pathlib import Path
 
 from contracts.adapter.manifest import Buffer, Tensors
 from deploy.consortium.consortium import Consortium
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
-from tier_local.evaluation.results import CENTRAL
-from tier_local.files import mmap_chunks
-from tier_local.kinds import load_kind
-from tier_local.models import model_cache
-from tier_local.plugins.store import find_plugin
-from tier_local.training.local import LocalTrainer, SiteExamples
+from tier_local.common.files import mmap_chunks
+from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
+from tier_local.learning.evaluation.results import CENTRAL
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.models import model_cache
+from tier_local.learning.plugins.store import find_plugin
+from tier_local.learning.training.local import LocalTrainer, SiteExamples
 
 
 class Baselines:

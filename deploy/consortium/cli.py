@@ -6,15 +6,15 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult
+from collegium.common.cli.output import CommandGroup, CommandResult
 from contracts.protocol.terms import parse_term_assignments
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
 from tier_local.cli.common import CacheOption, MappingOption, TaskArgument, translate_local_errors
-from tier_local.data.layout import parse_assignments
-from tier_local.errors import InvalidInputError
-from tier_local.files import DEFAULT_CACHE
-from tier_local.tasks.task import Task
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import DEFAULT_CACHE
+from tier_local.learning.data.layout import parse_assignments
+from tier_local.learning.tasks.task import Task
 
 _PARTITION, _RULES = "Partition", "Rules and attacks"
 

@@ -13,10 +13,10 @@ from contracts.task.parent import Parent, read_parent
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
 from deploy.consortium.relaxed_rules import list_relaxed_policy, list_relaxed_terms
-from tier_local.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, count_lines, read_records
-from tier_local.errors import InvalidInputError
-from tier_local.files import mmap_copy
-from tier_local.network import Network
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import mmap_copy
+from tier_local.common.network import Network
+from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, count_lines, read_records
 from tier_local.site.policy.schema import VALIDATION_USES, Policy, read_policy
 from tier_local.site.simulated import (
     DEFAULT_APPROVAL,

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from collegium.cli.output import print_status
+from collegium.common.cli.output import print_status
 from contracts.aggregation.exact_products import single_threaded_blas
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles, JobKind
@@ -36,9 +36,9 @@ from tier_global.errors import InnerJobError, InnerJobRefusedError
 from tier_global.node.inner import TrainingResult, read_training_result
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
-from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError
-from tier_local.files import mmap_copy
-from tier_local.messages import JOB_KIND_LABELS
+from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError
+from tier_local.common.files import mmap_copy
+from tier_local.exchange.messages import JOB_KIND_LABELS
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.site_pool import SitePool
 from tier_local.site.settings import SITE_LOG_FILE

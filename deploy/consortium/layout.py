@@ -3,8 +3,8 @@
 import json
 from pathlib import Path
 
-from collegium.cli.output import CommandError
-from collegium.system.files import atomic_write
+from collegium.common.cli.output import CommandError
+from collegium.common.system.files import atomic_write
 
 _FOUNDRY = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / "@foundry-rs"
 """Has the local chain's executable. `make setup` installs it, so it exists only in a source checkout."""

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import numpy as np
 
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
-from tier_local.errors import InvalidInputError
-from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
-from tier_local.tasks.check import CheckResult, write_split
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
+from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.learning.tasks.check import CheckResult, write_split
 
 DataFolders = Mapping[str, Mapping[str, Path]]
 """The folders with `train.jsonl` and `heldout.jsonl`, by network name and then by hospital name."""

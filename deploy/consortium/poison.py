@@ -16,7 +16,7 @@ from contracts.task.parent import extract_adapter
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
-from tier_local.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.common.report import ADAPTER_FILE, REPORT_FILE
 
 POISONING_BACKEND = "deploy.consortium.poison:PoisoningBackend"
 BREAKING_BACKEND = "deploy.consortium.poison:BreakingBackend"

@@ -8,7 +8,7 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from collegium.cli.output import print_status, progress_bars
+from collegium.common.cli.output import print_status, progress_bars
 from contracts.task.parent import Parent
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.consortium import Consortium, RoundResult
@@ -16,21 +16,21 @@ from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
 from deploy.consortium.poison import POISONING_BACKEND
-from tier_local.data.mapping import TomlSource
-from tier_local.data.records import TRAINING_FILE
-from tier_local.data.tables import DataSource
-from tier_local.errors import InvalidInputError
-from tier_local.evaluation.results import FEDERATED
-from tier_local.files import make_output_folder
-from tier_local.run import HOSPITALS_FOLDER, RoundSummary, Run
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import make_output_folder
+from tier_local.learning.data.mapping import TomlSource
+from tier_local.learning.data.records import TRAINING_FILE
+from tier_local.learning.data.tables import DataSource
+from tier_local.learning.evaluation.results import FEDERATED
+from tier_local.learning.run import HOSPITALS_FOLDER, RoundSummary, Run
+from tier_local.learning.tasks.check import CheckResult
+from tier_local.learning.tasks.task import Task
 from tier_local.runners.in_process import build_site_file
 from tier_local.runners.site_pool import count_cores, plan_workers, preload_workers
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.policy.resources import VISIBLE_GPUS
 from tier_local.site.simulated import ApprovalOptions
-from tier_local.tasks.check import CheckResult
-from tier_local.tasks.task import Task
 
 if TYPE_CHECKING:
     from deploy.consortium.deployed.consortium import DeployedConsortium
@@ -378,7 +378,7 @@ def add_hospital_runs(
     run: Run, consortium: Consortium, shared: Parent, columns: Mapping[str, str], *, intervals: bool = True
 ) -> None:
     """Personalize the shared model at every hospital, and store the results for `Run.hospitals`."""
-    from tier_local.personalization import FinishedTask, personalize
+    from tier_local.hospital.personalization import FinishedTask, personalize
 
     initial = consortium.read_initial_adapter().adapter
     task = FinishedTask(run.spec, shared, consortium.task.terms.rounds, initial, columns, run.relaxed_rules)

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input, exit_on_error, print_status
-from collegium.client.errors import HubError
-from collegium.system.files import try_lock
-from collegium.system.supervisor import SignalWaiter
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, bad_input, exit_on_error, print_status
+from collegium.common.hub_errors import HubError
+from collegium.common.system.files import try_lock
+from collegium.common.system.supervisor import SignalWaiter
 from deploy.consortium.layout import RunLayout, require_anvil
 from deploy.demo.profile import PROFILES, Profile, ProfileName
 from tier_local.cli.common import translate_local_errors
@@ -245,7 +245,7 @@ def _fetch_task(layout: RunLayout, spec_digest: str) -> "tuple[TaskSpec, int]":
     """Return a spec, and the rounds of all tasks that have it, because they share one grant."""
     from deploy.consortium.deployed.hub import LocalHub
     from deploy.consortium.deployed.services import HubAddresses
-    from tier_local.runners.commands import read_spec
+    from tier_local.common.files import read_spec
 
     hub = LocalHub(layout, HubAddresses.load(layout.ports))
     with closing(hub), tempfile.TemporaryDirectory() as folder:

@@ -10,19 +10,19 @@ from pathlib import Path
 
 import numpy as np
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from deploy.consortium.partition import Partitioner, write_partition
 from deploy.demo.profile import DEMO_PARAMETERS, HOSPITALS_PER_NETWORK, NETWORK_NAMES
-from tier_local.data.layout import parse_assignments
-from tier_local.data.near_duplicates import group_near_duplicates
-from tier_local.data.records import TRAINING_FILE, count_lines
-from tier_local.data.row_files import Row, RowFile
-from tier_local.errors import InvalidInputError, RecordsTooLongError
-from tier_local.models.model_size import count_parameters, recommend_learning_rate
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.tasks import drafting
-from tier_local.tasks.check import CheckResult, record_text
-from tier_local.tasks.task import Task
+from tier_local.common.errors import InvalidInputError, RecordsTooLongError
+from tier_local.learning.data.layout import parse_assignments
+from tier_local.learning.data.near_duplicates import group_near_duplicates
+from tier_local.learning.data.records import TRAINING_FILE, count_lines
+from tier_local.learning.data.row_files import Row, RowFile
+from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate
+from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.learning.tasks import drafting
+from tier_local.learning.tasks.check import CheckResult, record_text
+from tier_local.learning.tasks.task import Task
 
 DEMO_MODEL = str(Task.load(Path(__file__).with_name("icd10_task.json")).spec.base_model.source)
 

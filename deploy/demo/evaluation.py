@@ -10,10 +10,10 @@ from contracts.digests import file_digest
 from contracts.task import TaskSpec
 from deploy.consortium.consortium import RoundResult
 from orchestrator.cli.models import build_evaluation_requests
-from tier_local.data.records import read_records
-from tier_local.evaluation.evaluator import Evaluator
-from tier_local.evaluation.results import BASE, LOSS, Evaluation
-from tier_local.kinds.base import AnyKind
+from tier_local.learning.data.records import read_records
+from tier_local.learning.evaluation.evaluator import Evaluator
+from tier_local.learning.evaluation.results import BASE, LOSS, Evaluation
+from tier_local.learning.kinds.base import AnyKind
 from tier_local.site.idle import return_freed_memory
 
 ROUND_PREFIX = "round "

@@ -25,7 +25,7 @@ from functools import cache
 from itertools import cycle, islice
 from pathlib import Path
 
-from collegium.system.processes import die_with_parent
+from collegium.common.system.processes import die_with_parent
 
 PUBLIC_TEXTS_FILE = "public.txt"
 """The descriptions that are in no split, without their labels."""

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, Self
 
-from collegium.cli.output import CommandError
+from collegium.common.cli.output import CommandError
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.layout import MIN_PHASE_S
 

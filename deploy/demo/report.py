@@ -17,8 +17,8 @@ from contracts.validation.results import Validation
 from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
 from deploy.consortium.layout import RunLayout, write_json
 from deploy.demo.evaluation import ROUND_PREFIX
-from tier_local.evaluation.figures import ResultFigure, style_axes
-from tier_local.evaluation.results import BASE, Evaluation
+from tier_local.learning.evaluation.figures import ResultFigure, style_axes
+from tier_local.learning.evaluation.results import BASE, Evaluation
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 

@@ -30,21 +30,21 @@ from deploy.demo.evaluation import BackgroundEvaluator
 from deploy.demo.profile import DEMO_PARAMETERS, Profile
 from deploy.demo.report import AuditReport, RunReport, build_round_report, plot_learning_curve
 from deploy.hub.proxy import find_nginx
-from tier_local.data.records import HELDOUT_FILE, TEST_FILE, count_lines
-from tier_local.devices import count_gpus
-from tier_local.evaluation.results import FEDERATED, Evaluation
+from tier_local.common.devices import count_gpus
 from tier_local.hospital.operations import Hospital
-from tier_local.kinds import load_kind
-from tier_local.models import model_cache
-from tier_local.models.float32_copy import write_float32_copy
-from tier_local.models.model_size import count_parameters
-from tier_local.run import Run
+from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE, count_lines
+from tier_local.learning.evaluation.results import FEDERATED, Evaluation
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.models import model_cache
+from tier_local.learning.models.float32_copy import write_float32_copy
+from tier_local.learning.models.model_size import count_parameters
+from tier_local.learning.run import Run
+from tier_local.learning.tasks.check import write_lines
+from tier_local.learning.tasks.task import Task
 from tier_local.runners.site_pool import count_cores
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.resources import within_free_memory
 from tier_local.site.simulated import ApprovalOptions
-from tier_local.tasks.check import write_lines
-from tier_local.tasks.task import Task
 
 MIN_RECORDS_FOR_GROUPS = 10
 """Held-out records per hospital: twice the default ``min_group_records``, as some may be too long to use."""

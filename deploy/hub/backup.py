@@ -14,11 +14,11 @@ from typing import IO, Literal
 from pydantic import BaseModel, ValidationError
 from pyrage.x25519 import Identity, Recipient
 
-from collegium.cli.output import bad_input
-from collegium.machine.encryption import decrypt, encrypt, read_chunks
-from collegium.system.files import staging_folder, sync_folder
-from collegium.system.privileges import Account, acting_as, create_folders, require_root_only
-from collegium.web.errors import NotFoundError
+from collegium.common.cli.output import bad_input
+from collegium.common.machine.encryption import decrypt, encrypt, read_chunks
+from collegium.common.system.files import staging_folder, sync_folder
+from collegium.common.system.privileges import Account, acting_as, create_folders, require_root_only
+from collegium.common.web.errors import NotFoundError
 from contracts.protocol.deployment import Deployment, raise_for_other_version
 from deploy.hub import steps
 from deploy.hub.builtin_chain.journal import read_journal

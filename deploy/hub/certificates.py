@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from collegium.system.checks import RENEWAL_WINDOW_DAYS
-from collegium.system.privileges import Account, acting_as, require_root_only
+from collegium.common.system.checks import RENEWAL_WINDOW_DAYS
+from collegium.common.system.privileges import Account, acting_as, require_root_only
 from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file
 
 _CLOCK_SKEW = timedelta(days=1)

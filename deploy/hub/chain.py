@@ -6,13 +6,13 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field
 
-from collegium.chain.bindings import ContractReader
-from collegium.chain.client import Rpc
-from collegium.chain.evm_probe import probe_block_semantics
-from collegium.chain.key_file import read_key
-from collegium.chain.provider_check import check_provider
-from collegium.cli.output import CommandError, bad_input, print_status
-from collegium.system.checks import Check, failed, note, ok
+from collegium.common.chain.bindings import ContractReader
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.evm_probe import probe_block_semantics
+from collegium.common.chain.key_file import read_key
+from collegium.common.chain.provider_check import check_provider
+from collegium.common.cli.output import CommandError, bad_input, print_status
+from collegium.common.system.checks import Check, failed, note, ok
 from collegium.verify.deployed import describe_wrong_contracts
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import derive_address

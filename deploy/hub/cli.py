@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import (
+from collegium.common.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
@@ -17,15 +17,15 @@ from collegium.cli.output import (
     exit_with_checks,
     print_status,
 )
-from collegium.machine.encryption import (
+from collegium.common.machine.encryption import (
     IdentityOption,
     RecipientOption,
     create_backup_key,
     parse_recipients,
     read_identities,
 )
-from collegium.system.privileges import acting_as
-from collegium.system.settings_file import upgrade_settings
+from collegium.common.system.privileges import acting_as
+from collegium.common.system.settings_file import upgrade_settings
 from contracts.versions import HUB_SETTINGS
 from deploy.hub.components import Component, exec_component, listen_addresses, supervise_components
 from deploy.hub.errors import translate_errors
@@ -107,7 +107,7 @@ def init(
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Set up a hub: settings, keys, certificates, database, tokens and contracts. Safe to run again."""
-    from collegium.system.setup import require_systemd
+    from collegium.common.system.setup import require_systemd
     from deploy.hub.chain import DeploymentPlan
     from deploy.hub.init import initialise, start_units, validate_plan
 
@@ -160,7 +160,7 @@ def init(
 @app.command()
 def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     """Check the hub's setup and say how to fix any problem. Exits with 1 if a check fails."""
-    from collegium.system.checks import failed
+    from collegium.common.system.checks import failed
     from deploy.hub.doctor import run_checks
 
     try:
@@ -174,7 +174,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
 @app.command("test-notify")
 def send_test_notification(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
-    from collegium.notifications.destinations import send_test
+    from collegium.common.notifications.destinations import send_test
     from orchestrator.cli.server import become_hub_user
 
     with exit_on_error(translate_errors, as_json):

@@ -12,11 +12,11 @@ from typing import NoReturn
 
 import tomlkit
 
-from collegium.http.proxies import build_no_proxy_env
-from collegium.machine.units import COLLEGIUM_PROGRAM
-from collegium.system.forking import execute
-from collegium.system.sandbox import NO_SANDBOX_VARIABLE
-from collegium.system.supervisor import Isolation, Program, RestartPolicy, supervise
+from collegium.common.http.proxies import build_no_proxy_env
+from collegium.common.machine.units import COLLEGIUM_PROGRAM
+from collegium.common.system.forking import execute
+from collegium.common.system.sandbox import NO_SANDBOX_VARIABLE
+from collegium.common.system.supervisor import Isolation, Program, RestartPolicy, supervise
 from deploy.hub.certificates import key_path
 from deploy.hub.folders import PRIVATE_MODE, install_file, require_setting, superlink_folder
 from deploy.hub.proxy import ProxySettings
@@ -144,7 +144,7 @@ def superlink_environment(settings: Settings) -> dict[str, str]:
 def _superlink_command(settings: Settings) -> list[str]:
     certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     return [
-        *(sys.executable, "-P", "-m", "tier_global.superlink", "--port", str(settings.superlink_port)),
+        *(sys.executable, "-P", "-m", "tier_global.flower.superlink", "--port", str(settings.superlink_port)),
         *("--enable-supernode-auth", "--disable-runtime-dependency-installation"),
         *("--ssl-certfile", str(certificate), "--ssl-keyfile", str(key_path(certificate))),
         *("--ssl-ca-certfile", str(certificate)),

@@ -13,10 +13,10 @@ from typing import IO
 
 from sqlalchemy import MetaData, make_url
 
-from collegium.cli.output import CommandError
-from collegium.database.engine import open_engine
-from collegium.system.files import PARTIAL_PREFIX, atomic_writer
-from collegium.system.privileges import acting_as
+from collegium.common.cli.output import CommandError
+from collegium.common.database.engine import open_engine
+from collegium.common.system.files import PARTIAL_PREFIX, atomic_writer
+from collegium.common.system.privileges import acting_as
 from deploy.hub.folders import sqlite_file
 from orchestrator.cli.system_users import become, find_service_user
 from orchestrator.settings import Settings

@@ -17,9 +17,9 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from collegium.cli.output import CommandError
-from collegium.notifications.destinations import load_destinations
-from collegium.system.checks import (
+from collegium.common.cli.output import CommandError
+from collegium.common.notifications.destinations import load_destinations
+from collegium.common.system.checks import (
     Check,
     check_certificate_validity,
     check_disk_space,
@@ -28,7 +28,7 @@ from collegium.system.checks import (
     note,
     ok,
 )
-from collegium.system.privileges import acting_as
+from collegium.common.system.privileges import acting_as
 from contracts.digests import sha256_digest
 from deploy.hub import steps
 from deploy.hub.builtin_chain.service import ensure_chain_runs

@@ -4,13 +4,13 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from collegium.chain.key_file import ChainKeyError
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input
-from collegium.system.privileges import InstallationUnreadableError, UnsafePathError
-from collegium.system.settings_file import InvalidSettingsError
-from collegium.system.setup import SystemSetupError
-from collegium.web.errors import ApiError
+from collegium.common.chain.key_file import ChainKeyError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.system.privileges import InstallationUnreadableError, UnsafePathError
+from collegium.common.system.settings_file import InvalidSettingsError
+from collegium.common.system.setup import SystemSetupError
+from collegium.common.web.errors import ApiError
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import OtherContractVersionError
 from orchestrator.chain.ports import ChainError, ContractRevertError

@@ -8,8 +8,8 @@ from contextlib import suppress
 from cryptography import x509
 from sqlalchemy import select
 
-from collegium.chain.client import Rpc
-from collegium.chain.fees import fetch_gas_prices
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.fees import fetch_gas_prices
 from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import TaskState

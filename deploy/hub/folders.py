@@ -7,9 +7,15 @@ from typing import TypeVar
 
 from sqlalchemy import make_url
 
-from collegium.cli.output import bad_input
-from collegium.system.files import atomic_writer
-from collegium.system.privileges import Account, acting_as, open_folder, require_root_only, resolve_folder
+from collegium.common.cli.output import bad_input
+from collegium.common.system.files import atomic_writer
+from collegium.common.system.privileges import (
+    Account,
+    acting_as,
+    open_folder,
+    require_root_only,
+    resolve_folder,
+)
 from orchestrator.cli.system_users import SUPERLINK, find_service_user
 from orchestrator.settings import Settings
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import httpx
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input, print_status
-from collegium.http.client import open_client
-from collegium.system.settings_file import read_values, require_known
-from collegium.system.setup import enable_unit, lock_setup_folder
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, bad_input, print_status
+from collegium.common.http.client import open_client
+from collegium.common.system.settings_file import read_values, require_known
+from collegium.common.system.setup import enable_unit, lock_setup_folder
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps

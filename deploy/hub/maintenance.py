@@ -10,8 +10,8 @@ from pathlib import Path
 
 from sqlalchemy import delete, select
 
-from collegium.chain.client import Rpc
-from collegium.web.errors import ApiError
+from collegium.common.chain.client import Rpc
+from collegium.common.web.errors import ApiError
 from deploy.hub import expiry_checks
 from deploy.hub.superlink_client import SuperLinkNodes, fetch_superlink_nodes, register_node, unregister_node
 from orchestrator.artifacts.ports import ArtifactStore

@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from string import Template
 
-from collegium.cli.output import CommandError, bad_input
-from collegium.system.privileges import require_root_only
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.system.privileges import require_root_only
 from deploy.hub.folders import (
     PUBLIC_MODE,
     install_file,

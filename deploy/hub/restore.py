@@ -13,17 +13,17 @@ from urllib.parse import urlsplit
 from pyrage.x25519 import Identity
 from sqlalchemy import delete, select
 
-from collegium.access.audit_log import AuditLogRow
-from collegium.chain.client import EndpointPool
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, bad_input, print_status
-from collegium.machine.encryption import UNENCRYPTED_NOTICE, read_chunks
-from collegium.system.privileges import acting_as
-from collegium.system.settings_file import migrate_settings, read_values
-from collegium.system.text_file import decode_text
+from collegium.common.access.audit_log import AuditLogRow
+from collegium.common.chain.client import EndpointPool
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, bad_input, print_status
+from collegium.common.machine.encryption import UNENCRYPTED_NOTICE, read_chunks
+from collegium.common.system.privileges import acting_as
+from collegium.common.system.settings_file import migrate_settings, read_values
+from collegium.common.system.text_file import decode_text
+from collegium.common.web.audit_context import build_local_context
+from collegium.common.web.errors import DatabaseUnavailableError
 from collegium.verify.anchors import read_anchors
-from collegium.web.audit_context import build_local_context
-from collegium.web.errors import DatabaseUnavailableError
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from contracts.versions import HUB_SETTINGS

@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from collegium.system.settings_file import render_reference, render_toml
+from collegium.common.system.settings_file import render_reference, render_toml
 from contracts.versions import HUB_SETTINGS
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings

@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import select
 
-from collegium.cli.output import bad_input
-from collegium.database.engine import open_engine
-from collegium.system.privileges import Account, acting_as
-from collegium.system.setup import ensure_system_user
-from collegium.web.audit_context import audit_as, build_local_context
+from collegium.common.cli.output import bad_input
+from collegium.common.database.engine import open_engine
+from collegium.common.system.privileges import Account, acting_as
+from collegium.common.system.setup import ensure_system_user
+from collegium.common.web.audit_context import audit_as, build_local_context
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import new_private_key
 from deploy.hub import certificates, chain

@@ -19,7 +19,7 @@ from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError
 from tier_global.flower.bundle import APP_FOLDER
 
 if TYPE_CHECKING:
-    from tier_global.flower_patches.control_client import ControlClient
+    from tier_global.flower.patches.control_client import ControlClient
 
 CONNECTION = "collegium"
 """The name of the SuperLink connection in Flower's ``config.toml``."""
@@ -126,7 +126,7 @@ def _connect(home: Path) -> httpx.Client:
 @contextmanager
 def _open_control_api(home: Path) -> "Iterator[ControlClient]":
     # Imported late: Flower is slow to import, and most hub commands never call it.
-    from tier_global.flower_patches.control_client import ControlClient, ControlError
+    from tier_global.flower.patches.control_client import ControlClient, ControlError
 
     with _connect(home) as http:
         try:

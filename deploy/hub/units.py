@@ -3,7 +3,7 @@
 import getpass
 from pathlib import Path
 
-from collegium.machine.units import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_unit
+from collegium.common.machine.units import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_unit
 from deploy.hub.components import Component, list_components
 from deploy.hub.folders import journal_file, proxy_folder, superlink_folder, writable_folders
 from orchestrator.common.settings_file import DEFAULT_FILE

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from collegium.cli.output import bad_input
-from collegium.machine.encryption import parse_recipients
+from collegium.common.cli.output import bad_input
+from collegium.common.machine.encryption import parse_recipients
 from deploy.hub import chain, steps
 from deploy.hub.backup import back_up_data
 from deploy.hub.builtin_chain.service import ensure_chain_runs

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import typer
 
-from collegium.cli.output import exit_on_error
-from collegium.system.garbage_collection import restore_full_collections
+from collegium.common.cli.output import exit_on_error
+from collegium.common.system.garbage_collection import restore_full_collections
 from deploy.hub.errors import translate_errors
 from orchestrator.cli.server import ConfigOption, become_hub_user, require_hardened_settings, require_schema
 
@@ -18,7 +18,7 @@ app = typer.Typer(add_completion=False)
 def worker(_config: ConfigOption = None) -> None:
     """Run the hub's worker: index the chain, relay signed messages, advance rounds and raise alerts."""
     # Imported late, because every `collegium hub` command loads this module.
-    from collegium.chain.client import EndpointPool, Rpc
+    from collegium.common.chain.client import EndpointPool, Rpc
     from deploy.hub.maintenance import Maintenance
     from deploy.hub.superlink_client import SuperLinkRuns
     from orchestrator.composition import open_artifacts

@@ -12,24 +12,24 @@ from fastapi import Depends, Query, Response
 from fastapi.responses import FileResponse
 from pydantic import BaseModel, ConfigDict, StrictBool
 
-from collegium.cli.output import print_status
-from collegium.machine.api.app import DoctorReport, Health, Id, MachineApi
-from collegium.machine.api.jobs import ProgressCallback
-from collegium.machine.api.notifications import NotifySettings
-from collegium.machine.api.routing import (
+from collegium.common.cli.output import print_status
+from collegium.common.machine.api.app import DoctorReport, Health, Id, MachineApi
+from collegium.common.machine.api.jobs import ProgressCallback
+from collegium.common.machine.api.notifications import NotifySettings
+from collegium.common.machine.api.routing import (
     FILE_RESPONSE,
     Context,
     ContextDep,
     create_routers,
 )
-from collegium.machine.api.store import ApiStore, Job
-from collegium.machine.errors import ConflictError, NotFoundError
-from collegium.notifications.notices import TaskNews
-from collegium.system.api_settings import ApiSettings
-from collegium.system.checks import all_pass
-from collegium.system.sandbox import Sandbox
-from collegium.system.setup import lock_setup_folder
-from collegium.web.pagination import PagingDep
+from collegium.common.machine.api.store import ApiStore, Job
+from collegium.common.machine.errors import ConflictError, NotFoundError
+from collegium.common.notifications.notices import TaskNews
+from collegium.common.system.api_settings import ApiSettings
+from collegium.common.system.checks import all_pass
+from collegium.common.system.sandbox import Sandbox
+from collegium.common.system.setup import lock_setup_folder
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
@@ -44,13 +44,13 @@ from deploy.node.operations import (
     serve_invites,
 )
 from deploy.node.setup import get_members_folder
-from tier_global.cli.doctor import run_service_checks
-from tier_global.cli.hub_link import request_token
-from tier_global.cli.settings import open_settings
+from tier_global.daemon.doctor import run_service_checks
+from tier_global.flower.supernode.message_sandbox import build_node_sandbox
+from tier_global.node.hub_link import request_token
+from tier_global.node.settings import open_settings
 from tier_global.node.status import NodeStatus, read_status
-from tier_global.supernode.message_sandbox import build_node_sandbox
-from tier_local.network import SiteName
-from tier_local.provisioning.invites import MAX_LIFETIME_S, HospitalInvite
+from tier_local.common.network import SiteName
+from tier_local.nvflare.provisioning.invites import MAX_LIFETIME_S, HospitalInvite
 
 read, operate, policy = create_routers()
 

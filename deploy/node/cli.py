@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
-from collegium.cli.output import (
+from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
+from collegium.common.cli.output import (
     CommandGroup,
     CommandResult,
     JsonOption,
@@ -18,9 +18,9 @@ from collegium.cli.output import (
     exit_with_checks,
     print_status,
 )
-from collegium.machine.errors import translate_errors
-from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
-from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
+from collegium.common.machine.errors import translate_errors
+from collegium.common.machine.maintenance_cli import InitOptions, build_maintenance_app
+from collegium.common.machine.token_cli import ConfigOption, audit_command, build_token_app
 from tier_global.cli import main
 from tier_global.cli.common import OwnerKeyOption
 
@@ -62,14 +62,14 @@ def init(
 
     Creates its keys, NVFlare configuration, node.toml and systemd units. Existing keys and settings are kept.
     """
-    from collegium.http.ca_bundle import CA_VARIABLE
-    from collegium.machine.commands import chown_subfolder, make_folder, option_or_prompt, run_as_owner
-    from collegium.machine.installation import Installation
+    from collegium.common.http.ca_bundle import CA_VARIABLE
+    from collegium.common.machine.commands import chown_subfolder, make_folder, option_or_prompt, run_as_owner
+    from collegium.common.machine.installation import Installation
     from deploy.node import setup
     from deploy.node.units import render_node_units
-    from tier_global.cli.settings import settings_as_owner
     from tier_global.keys import read_key
-    from tier_local.network import Network
+    from tier_global.node.settings import settings_as_owner
+    from tier_local.common.network import Network
 
     installation = Installation("node", shared)
     home, settings_file = installation.home, installation.file
@@ -150,8 +150,8 @@ def join(
     """
     from importlib.util import find_spec
 
-    from collegium.machine.installation import Installation
-    from collegium.system.setup import enable_unit, require_systemd
+    from collegium.common.machine.installation import Installation
+    from collegium.common.system.setup import enable_unit, require_systemd
     from deploy.node import single_hospital
     from tier_local.hospital import cli as hospital_cli
 
@@ -215,8 +215,8 @@ def _read_invite(file: Path) -> "Invite":
 
 def _read_checked(file: str | Path) -> str:
     """Read a file named by a prompt or the environment, with the path check that options already get."""
-    from collegium.system.privileges import require_root_only
-    from collegium.system.text_file import read_text
+    from collegium.common.system.privileges import require_root_only
+    from collegium.common.system.text_file import read_text
 
     require_root_only(Path(file))
     return read_text(Path(file))
@@ -225,7 +225,7 @@ def _read_checked(file: str | Path) -> str:
 @app.result_command("renew")
 def renew(config: ConfigOption = None) -> CommandResult:
     """Issue new keys and certificates, valid for 360 days, to the network's server and the node."""
-    from collegium.system.settings_file import find_settings
+    from collegium.common.system.settings_file import find_settings
     from deploy.node import setup
 
     until = setup.renew(find_settings("node", config))
@@ -316,8 +316,8 @@ def refuse(
 @hospital_app.result_command("list")
 def list_hospitals(config: ConfigOption = None) -> CommandResult:
     """List the hospitals, with their connection, version and key, and show the CA's fingerprint."""
-    from tier_local.network import Network
-    from tier_local.provisioning.kit import Kit, hash_certificate, read_certificate
+    from tier_local.common.network import Network
+    from tier_local.nvflare.provisioning.kit import Kit, hash_certificate, read_certificate
 
     node = _open_node(config)
     hospitals, lines, ca = node.read_overview().hospitals, [], None
@@ -351,13 +351,13 @@ def invite_hospital(
 
     This revokes the hospital's earlier invite. Its current key works until the new invite is used.
     """
-    from collegium.machine.commands import run_as_owner
-    from collegium.machine.errors import ConflictError
-    from collegium.system.files import atomic_write
-    from collegium.system.settings_file import find_settings
+    from collegium.common.machine.commands import run_as_owner
+    from collegium.common.machine.errors import ConflictError
+    from collegium.common.system.files import atomic_write
+    from collegium.common.system.settings_file import find_settings
     from deploy.node.operations import Node, serve_invites
     from deploy.node.setup import get_members_folder
-    from tier_local.provisioning.invites import MAX_LIFETIME_S, HospitalInvite, read_invites
+    from tier_local.nvflare.provisioning.invites import MAX_LIFETIME_S, HospitalInvite, read_invites
 
     file, lifetime_s = (
         find_settings("node", config),
@@ -421,7 +421,7 @@ def remove_hospital(name: NameArgument, config: ConfigOption = None) -> CommandR
 @app.command("test-notify")
 def send_test_notification(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
-    from collegium.notifications.destinations import send_test
+    from collegium.common.notifications.destinations import send_test
 
     with exit_on_error(translate_errors, as_json):
         settings = _open_node(config).config
@@ -432,7 +432,7 @@ def send_test_notification(config: ConfigOption = None, as_json: JsonOption = Fa
 
 def _open_node(config: Path | None) -> "Node":
     from deploy.node.operations import Node
-    from tier_global.cli.settings import open_settings
+    from tier_global.node.settings import open_settings
 
     return Node(open_settings(config))
 

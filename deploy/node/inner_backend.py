@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from collegium.system.checks import Check
+from collegium.common.system.checks import Check
 from contracts.api.lifecycle import NetworkReports, Offer
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import NetworkStatus
@@ -16,12 +16,17 @@ from contracts.task import TaskSpec
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError
 from tier_global.node.inner import EvaluationResult
-from tier_local.errors import DeadlineExceededError, InnerRoundError, PolicyRefusalError, SiteRefusalError
-from tier_local.network import Network
+from tier_local.common.errors import (
+    DeadlineExceededError,
+    InnerRoundError,
+    PolicyRefusalError,
+    SiteRefusalError,
+)
+from tier_local.common.network import Network
+from tier_local.nvflare.runners.network_status import get_network_status, offer_tasks
+from tier_local.nvflare.runners.production import PersistentSession, run_deployed
 from tier_local.runners import commands
 from tier_local.runners.network_checks import network_checks
-from tier_local.runners.network_status import get_network_status, offer_tasks
-from tier_local.runners.production import PersistentSession, run_deployed
 from tier_local.site.policy.network_policy import build_network_policy
 
 

@@ -3,11 +3,11 @@
 from pathlib import Path
 from typing import BinaryIO
 
-from collegium.machine.backup_archive import open_backup, read_entries
-from collegium.machine.commands import chown_subfolder, run_as_owner
-from collegium.machine.errors import ConflictError
-from collegium.system.privileges import find_owner
-from collegium.system.settings_file import update_setting
+from collegium.common.machine.backup_archive import open_backup, read_entries
+from collegium.common.machine.commands import chown_subfolder, run_as_owner
+from collegium.common.machine.errors import ConflictError
+from collegium.common.system.privileges import find_owner
+from collegium.common.system.settings_file import update_setting
 from deploy.node.setup import (
     ENROLMENT_FILE,
     SERVER_KIT,
@@ -17,15 +17,15 @@ from deploy.node.setup import (
 )
 from deploy.node.units import render_node_units
 from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.supernode.supervisor import is_running
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import list_database_files
-from tier_global.supernode.supervisor import is_running
-from tier_local.network import Network
-from tier_local.provisioning.invites import read_invites, revoke_invite
-from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
-from tier_local.provisioning.members import edit_members
-from tier_local.runners.participant import upgrade_kit
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning.invites import read_invites, revoke_invite
+from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS, Kit
+from tier_local.nvflare.provisioning.members import edit_members
+from tier_local.nvflare.runners.participant import upgrade_kit
 
 RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "

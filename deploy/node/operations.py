@@ -15,14 +15,14 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import BaseModel, Field
 
 import collegium
-from collegium.cli.output import CommandError, bad_input, print_status
-from collegium.machine.api.store import ApiStore
-from collegium.machine.commands import validate_input
-from collegium.machine.errors import ConflictError, NotFoundError, translate_errors
-from collegium.system.checks import all_pass, format_checks
-from collegium.system.files import locked_folder, sync_folder
-from collegium.system.settings_file import update_setting
-from collegium.system.setup import lock_setup_folder
+from collegium.common.cli.output import CommandError, bad_input, print_status
+from collegium.common.machine.api.store import ApiStore
+from collegium.common.machine.commands import validate_input
+from collegium.common.machine.errors import ConflictError, NotFoundError, translate_errors
+from collegium.common.system.checks import all_pass, format_checks
+from collegium.common.system.files import locked_folder, sync_folder
+from collegium.common.system.settings_file import update_setting
+from collegium.common.system.setup import lock_setup_folder
 from contracts.api.lifecycle import TaskState, Wait, WaitCause
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
@@ -33,18 +33,11 @@ from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.validation.results import Validation
 from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address, require_ca_folder
-from tier_global.cli.doctor import run_node_checks
-from tier_global.cli.hub_link import (
-    connect_hub,
-    download_model,
-    open_operator_client,
-    request_token,
-    verify_model,
-)
-from tier_global.cli.membership import Member
-from tier_global.cli.validation import report_validation
-from tier_global.cli.withdrawal import report_withdrawal
+from tier_global.daemon.doctor import run_node_checks
+from tier_global.daemon.membership import Member
+from tier_global.daemon.validation import report_validation
 from tier_global.errors import InnerJobError
+from tier_global.flower.supernode.supervisor import is_running, needs_restart
 from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
@@ -54,17 +47,28 @@ from tier_global.node.factory import (
     load_inner_backend,
     load_signing_key,
 )
+from tier_global.node.hub_link import (
+    connect_hub,
+    download_model,
+    open_operator_client,
+    request_token,
+    verify_model,
+)
 from tier_global.node.lifecycle import TaskList, TrackedTask, describe_task
-from tier_global.supernode.supervisor import is_running, needs_restart
-from tier_local.network import Network
-from tier_local.provisioning import invites, provision
-from tier_local.provisioning.connection import ClientGreeting, ConnectionFailedError, connect_to_server
-from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit
-from tier_local.provisioning.kit_checks import probe_server
-from tier_local.provisioning.members import edit_members, read_members
-from tier_local.provisioning.provision import check_site_name
+from tier_global.node.withdrawal import report_withdrawal
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning import invites, provision
+from tier_local.nvflare.provisioning.connection import (
+    ClientGreeting,
+    ConnectionFailedError,
+    connect_to_server,
+)
+from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, Kit
+from tier_local.nvflare.provisioning.kit_checks import probe_server
+from tier_local.nvflare.provisioning.members import edit_members, read_members
+from tier_local.nvflare.provisioning.provision import check_site_name
+from tier_local.nvflare.runners.network_status import find_earliest_expiry
 from tier_local.runners.commands import collect_statistics
-from tier_local.runners.network_status import find_earliest_expiry
 
 _NEXT_KEY_FILE = "next.key"
 _INVITE_POLL_S = 2.0

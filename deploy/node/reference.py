@@ -2,11 +2,11 @@
 
 import sys
 
-from collegium.system.api_settings import ApiSettings
-from collegium.system.settings_file import render_reference
+from collegium.common.system.api_settings import ApiSettings
+from collegium.common.system.settings_file import render_reference
 from tier_global.node.config import NodeConfig
-from tier_local.network import Network
-from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
 from tier_local.site.workers.settings import SlurmSettings, WorkerSettings
 
 

@@ -9,34 +9,39 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from collegium.chain.endpoint import Endpoint
-from collegium.cli.output import bad_input
-from collegium.http.ca_bundle import CA_VARIABLE
-from collegium.http.client import Transport
-from collegium.http.proxies import apply_proxy_settings
-from collegium.machine.api.store import ApiStore
-from collegium.machine.commands import run_as_owner, validate_input
-from collegium.machine.errors import translate_errors
-from collegium.system.files import atomic_write
-from collegium.system.privileges import find_owner, require_delegated, require_root_only, switch_to_owner
-from collegium.system.settings_file import render_toml
+from collegium.common.chain.endpoint import Endpoint
+from collegium.common.cli.output import bad_input
+from collegium.common.http.ca_bundle import CA_VARIABLE
+from collegium.common.http.client import Transport
+from collegium.common.http.proxies import apply_proxy_settings
+from collegium.common.machine.api.store import ApiStore
+from collegium.common.machine.commands import run_as_owner, validate_input
+from collegium.common.machine.errors import translate_errors
+from collegium.common.system.files import atomic_write
+from collegium.common.system.privileges import (
+    find_owner,
+    require_delegated,
+    require_root_only,
+    switch_to_owner,
+)
+from collegium.common.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.versions import NODE_SETTINGS
-from tier_global.cli.doctor import describe_council
-from tier_global.cli.membership import enrol
-from tier_global.cli.settings import open_settings, settings_as_owner
+from tier_global.daemon.doctor import describe_council
+from tier_global.daemon.membership import enrol
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
 from tier_global.node.factory import connect_chain, is_hub_endpoint, read_deployment
+from tier_global.node.settings import open_settings, settings_as_owner
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_local.network import Network
-from tier_local.provisioning import provision
-from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.members import find_members_folder
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning import provision
+from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.members import find_members_folder
 
 ENROLMENT_FILE = "enrolment.json"
 KEY_FILE = "node.key"
@@ -160,7 +165,7 @@ def certify_local_hospital(settings_file: Path, hospital_file: Path) -> None:
         CommandError: The node does not list the hospital, or the hospital has pinned another CA.
     """
     # Imported here, because the node's long-running processes do not need it.
-    from tier_local.provisioning.hospital import HospitalSettings, install_certificate
+    from tier_local.nvflare.provisioning.hospital import HospitalSettings, install_certificate
 
     def read_request() -> tuple[str, bytes]:
         hospital = HospitalSettings.read(hospital_file)

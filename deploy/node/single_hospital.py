@@ -2,14 +2,14 @@
 
 import re
 
-from collegium.cli.output import bad_input
-from collegium.machine.commands import make_folder, run_as_owner
-from collegium.machine.installation import Installation
-from collegium.machine.units import SYSTEM_UNIT_FOLDER, write_units
+from collegium.common.cli.output import bad_input
+from collegium.common.machine.commands import make_folder, run_as_owner
+from collegium.common.machine.installation import Installation
+from collegium.common.machine.units import SYSTEM_UNIT_FOLDER, write_units
 from deploy.node.setup import certify_local_hospital
-from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
-from tier_local.provisioning.hospital import count_default_threads, init_hospital, render_settings
-from tier_local.provisioning.provision import normalize_fingerprint
+from tier_local.common.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
+from tier_local.nvflare.provisioning.hospital import count_default_threads, init_hospital, render_settings
+from tier_local.nvflare.provisioning.provision import normalize_fingerprint
 
 TARGET = "collegium.target"
 _SERVICES = ("collegium-node", "collegium-node-api", "collegium-hospital", "collegium-hospital-api")

@@ -2,17 +2,17 @@
 
 from pathlib import Path
 
-from collegium.machine.units import (
+from collegium.common.machine.units import (
     NO_GPU_DIRECTIVES,
     hide_paths,
     render_paths_directive,
     render_unit,
     want_units,
 )
-from collegium.system.api_settings import API_FOLDER
-from collegium.system.privileges import find_owner, require_delegated
+from collegium.common.system.api_settings import API_FOLDER
+from collegium.common.system.privileges import find_owner, require_delegated
 from tier_global.node.config import NodeConfig
-from tier_local.provisioning.members import find_members_folder
+from tier_local.nvflare.provisioning.members import find_members_folder
 
 _FIRST_UNPRIVILEGED_PORT = 1024
 

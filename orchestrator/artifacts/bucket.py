@@ -27,9 +27,9 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from collegium.http.ca_bundle import CaBundleError, ca_bundle_path
-from collegium.http.proxies import build_no_proxy_env
-from collegium.web.errors import NotFoundError, UnavailableError
+from collegium.common.http.ca_bundle import CaBundleError, ca_bundle_path
+from collegium.common.http.proxies import build_no_proxy_env
+from collegium.common.web.errors import NotFoundError, UnavailableError
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
 from orchestrator.artifacts.receiving import Space

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from collegium.web.errors import NotFoundError, UnprocessableError
+from collegium.common.web.errors import NotFoundError, UnprocessableError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel

@@ -4,7 +4,7 @@ import threading
 from collections import Counter
 from collections.abc import Generator
 
-from collegium.web.errors import TooManyRequestsError
+from collegium.common.web.errors import TooManyRequestsError
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import Principal
 

@@ -14,7 +14,7 @@ from itertools import chain
 
 from sqlalchemy import String, cast, select
 
-from collegium.web.errors import NotFoundError, TooLargeError
+from collegium.common.web.errors import NotFoundError, TooLargeError
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant

@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from collegium.system.files import locked_folder, sync_folder, try_lock
-from collegium.web.errors import ConflictError, NotFoundError
+from collegium.common.system.files import locked_folder, sync_folder, try_lock
+from collegium.common.web.errors import ConflictError, NotFoundError
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
 from orchestrator.artifacts.receiving import Space, file_sizes, translate_disk_errors

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import delete, select
 
-from collegium.web.errors import ConflictError, NotAllowedError, TooLargeError
+from collegium.common.web.errors import ConflictError, NotAllowedError, TooLargeError
 from contracts.api.rounds import GrantResponse
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task.proposal import get_proposal_format

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from io import FileIO
 
-from collegium.web.errors import TooLargeError
+from collegium.common.web.errors import TooLargeError
 from orchestrator.artifacts import receiving
 
 

@@ -4,7 +4,7 @@ import re
 
 from fastapi import Request
 
-from collegium.web.errors import UnprocessableError
+from collegium.common.web.errors import UnprocessableError
 from orchestrator.artifacts.ports import UploadRange
 from orchestrator.common.errors import ChunkLengthError
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from io import FileIO
 from pathlib import Path
 
-from collegium.web.errors import ConflictError, TooLargeError, UnavailableError
+from collegium.common.web.errors import ConflictError, TooLargeError, UnavailableError
 from contracts.digests import is_digest
 from orchestrator.common.errors import ChunkLengthError, DigestMismatchError, StorageFullError
 

@@ -6,8 +6,8 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Header, Path, Request, Response
 
-from collegium.web.preconditions import entity_tag, matches_if_none_match
-from collegium.web.problems import problem_response
+from collegium.common.web.preconditions import entity_tag, matches_if_none_match
+from collegium.common.web.problems import problem_response
 from contracts.api.models import ArtifactResponse
 from contracts.digests import Digest
 from orchestrator.artifacts.downloads import Downloads

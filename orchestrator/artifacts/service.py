@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from collegium.web.errors import NotAllowedError, NotFoundError
+from collegium.common.web.errors import NotAllowedError, NotFoundError
 from orchestrator.artifacts.expiry import find_first_proposers, has_expired, is_proposed_again
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadProgress, UploadRange

@@ -3,7 +3,7 @@
 from sqlalchemy import JSON
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, Record
+from collegium.common.database.base import Address, Record
 
 
 class Grant(Record):

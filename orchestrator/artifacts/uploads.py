@@ -13,7 +13,7 @@ import anyio.to_thread
 from fastapi import Request
 from starlette.requests import ClientDisconnect
 
-from collegium.web.errors import RequestTimeoutError, TooManyRequestsError, UnavailableError
+from collegium.common.web.errors import RequestTimeoutError, TooManyRequestsError, UnavailableError
 from orchestrator.web.access.principal import Principal
 
 MIN_PROGRESS_BYTES = 1 << 16

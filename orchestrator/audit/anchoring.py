@@ -6,8 +6,8 @@ day. The contract accepts epochs only in order, so the next one closes once the 
 
 from dataclasses import dataclass
 
-from collegium.access.refusals import write_repeat_summaries
-from collegium.web.audit_context import NO_ROLE
+from collegium.common.access.refusals import write_repeat_summaries
+from collegium.common.web.audit_context import NO_ROLE
 from contracts.audit.log import epoch_root
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch

@@ -4,7 +4,7 @@ from collections.abc import Generator
 
 from sqlalchemy import select
 
-from collegium.access.audit_log import AuditLogRow
+from collegium.common.access.audit_log import AuditLogRow
 from contracts.audit.log import AuditRow
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.database import Database

@@ -15,11 +15,11 @@ from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from collegium.access.refusals import RefusalLog
-from collegium.web.addresses import normalize_address
-from collegium.web.audit_context import AuditAction, AuditContext, audit_as
-from collegium.web.body_limits import BODY_LIMIT_BYTES, LARGE_BODY_LIMIT_BYTES
-from collegium.web.correlation import correlation_id
+from collegium.common.access.refusals import RefusalLog
+from collegium.common.web.addresses import normalize_address
+from collegium.common.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.common.web.body_limits import BODY_LIMIT_BYTES, LARGE_BODY_LIMIT_BYTES
+from collegium.common.web.correlation import correlation_id
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
 from orchestrator.audit.service import mask_digest

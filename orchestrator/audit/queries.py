@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, or_, select
 
-from collegium.access.audit_log import AuditLog, AuditLogRow
+from collegium.common.access.audit_log import AuditLog, AuditLogRow
 from contracts.audit.log import AuditRow
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.web.access.permissions import ALLOWED, OPEN_OPERATIONS

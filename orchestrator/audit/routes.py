@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 
-from collegium.web.pagination import PagingDep
+from collegium.common.web.pagination import PagingDep
 from contracts.api.audit import AuditStateResponse
 from contracts.api.base import ListPage
 from contracts.audit.log import AuditRow

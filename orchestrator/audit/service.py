@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from collegium.web.audit_context import current_audit_context
-from collegium.web.keyset import Key, Page
+from collegium.common.web.audit_context import current_audit_context
+from collegium.common.web.keyset import Key, Page
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest

@@ -5,7 +5,7 @@ from typing import Literal
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Base, DigestText, Record
+from collegium.common.database.base import Base, DigestText, Record
 
 
 class AuditEpoch(Record):

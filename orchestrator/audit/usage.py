@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from sqlalchemy.orm import Session
 
-from collegium.web.errors import TooManyRequestsError
+from collegium.common.web.errors import TooManyRequestsError
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
 from orchestrator.database import Repository

@@ -1,7 +1,7 @@
 """Encodes the hub's call objects as transaction data."""
 
-from collegium.chain.bindings import encode_function
-from collegium.chain.transactions import CallData
+from collegium.common.chain.bindings import encode_function
+from collegium.common.chain.transactions import CallData
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteAction, RelayProposal

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from collegium.chain.bindings import ContractReader, encode_deployment
-from collegium.chain.client import Rpc
-from collegium.chain.evm_probe import require_evm_version
-from collegium.chain.safe_web3 import compute_contract_address
-from collegium.chain.sender import TransactionSender
-from collegium.chain.transactions import CallData
-from collegium.chain.values import parse_bytes
+from collegium.common.chain.bindings import ContractReader, encode_deployment
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.evm_probe import require_evm_version
+from collegium.common.chain.safe_web3 import compute_contract_address
+from collegium.common.chain.sender import TransactionSender
+from collegium.common.chain.transactions import CallData
+from collegium.common.chain.values import parse_bytes
 from contracts.protocol import abi
 from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.deployment import Deployment

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from collegium.chain.bindings import LogDecoder
-from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
-from collegium.chain.key_file import read_key
-from collegium.chain.reverts import lookup_error_name
-from collegium.chain.sender import TransactionSender
-from collegium.chain.transactions import CallData
-from collegium.chain.values import parsing_response
+from collegium.common.chain.bindings import LogDecoder
+from collegium.common.chain.client import TIMEOUT_S, EndpointPool, Rpc
+from collegium.common.chain.key_file import read_key
+from collegium.common.chain.reverts import lookup_error_name
+from collegium.common.chain.sender import TransactionSender
+from collegium.common.chain.transactions import CallData
+from collegium.common.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import RelaySkipped
 from orchestrator.chain.calls import encode_call, encode_deployment_call

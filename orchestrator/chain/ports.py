@@ -10,9 +10,9 @@ from typing import Protocol
 
 from pydantic import ConfigDict
 
-from collegium.chain.errors import ChainError as ChainError
-from collegium.chain.errors import ContractRevertError as ContractRevertError
-from collegium.chain.transactions import DEFAULT_MAX_FEE_WEI, FeeEstimate, Fees, SignedTransaction
+from collegium.common.chain.errors import ChainError as ChainError
+from collegium.common.chain.errors import ContractRevertError as ContractRevertError
+from collegium.common.chain.transactions import DEFAULT_MAX_FEE_WEI, FeeEstimate, Fees, SignedTransaction
 from contracts.digests import Digest
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event

@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
-from collegium.chain.bindings import ContractReader, LogDecoder
-from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
-from collegium.chain.logs import fetch_block_logs, iter_log_ranges, parse_position
-from collegium.chain.values import parsing_response
+from collegium.common.chain.bindings import ContractReader, LogDecoder
+from collegium.common.chain.client import TIMEOUT_S, EndpointPool, Rpc
+from collegium.common.chain.logs import fetch_block_logs, iter_log_ranges, parse_position
+from collegium.common.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import EventDecoder, RelaySkipped, emitter_addresses
 from orchestrator.chain.ports import Block, ChainError, IndexedEvent

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from threading import BoundedSemaphore
 from typing import TypeVar
 
-from collegium.web.audit_context import get_quota_account
-from collegium.web.errors import UnavailableError
+from collegium.common.web.audit_context import get_quota_account
+from collegium.common.web.errors import UnavailableError
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
 from orchestrator.common.errors import BadSignatureError

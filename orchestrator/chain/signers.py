@@ -2,7 +2,7 @@
 
 The HTTP client is imported on first use: a hub whose nodes all sign with keys never needs it. web3 is not
 used here, because importing it raises the recursion limit for a moment, which is unsafe in a process that is
-already parsing untrusted requests (see ``collegium.chain.safe_web3``).
+already parsing untrusted requests (see ``collegium.common.chain.safe_web3``).
 """
 
 from collections.abc import Sequence
@@ -15,7 +15,7 @@ from contracts.protocol.views import calldata
 from orchestrator.chain.rules import SignatureClaim
 
 if TYPE_CHECKING:
-    from collegium.chain.client import Rpc
+    from collegium.common.chain.client import Rpc
 
 _TIMEOUT_S = 5.0
 """Short, because an API request is waiting for the result."""
@@ -40,6 +40,6 @@ class RpcContractSigners:
 
     @cached_property
     def _rpc(self) -> "Rpc":
-        from collegium.chain.client import EndpointPool, Rpc
+        from collegium.common.chain.client import EndpointPool, Rpc
 
         return Rpc(EndpointPool(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)

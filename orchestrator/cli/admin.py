@@ -14,10 +14,10 @@ from urllib.parse import urljoin
 
 import typer
 
-from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
-from collegium.cli.output import CommandGroup, CommandResult, bad_input, join_results, list_result
 from collegium.cli.profile import TOKEN_FILE, write_profile
-from collegium.system.files import atomic_writer
+from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
+from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, join_results, list_result
+from collegium.common.system.files import atomic_writer
 from contracts.api.enrolment import EnrolmentResponse, InviteResponse
 from contracts.api.events import DeliveryResponse, WebhookSecretResponse
 from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
@@ -347,8 +347,8 @@ def dashboard_link(
 
 
 def _create_ticket(user: str, is_new_admin: bool) -> TicketResponse:
-    from collegium.web.audit_context import audit_as, build_local_context
-    from collegium.web.errors import ConflictError, NotFoundError
+    from collegium.common.web.audit_context import audit_as, build_local_context
+    from collegium.common.web.errors import ConflictError, NotFoundError
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database

@@ -7,9 +7,9 @@ from typing import Annotated, BinaryIO
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, CommandGroup, CommandResult, bad_input, print_status
-from collegium.system.files import atomic_writer
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, CommandGroup, CommandResult, bad_input, print_status
+from collegium.common.system.files import atomic_writer
 from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
 from contracts.audit.log import AuditRow, InvalidAuditRowError, read_rows
 from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_settings, open_hub
@@ -133,7 +133,7 @@ def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_da
 
 
 def _read_epochs(rpc_url: str, deployment: Path, anchored_by: list[str]) -> tuple[AnchoredEpoch, ...]:
-    from collegium.chain.errors import ChainError
+    from collegium.common.chain.errors import ChainError
     from collegium.verify.anchors import read_anchors
 
     senders = [parse_address(sender) for sender in anchored_by]

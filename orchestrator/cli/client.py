@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import bad_input
 from collegium.cli.profile import read_selected_hub
-from collegium.system.privileges import acting_as
-from collegium.system.text_file import read_text
+from collegium.common.cli.output import bad_input
+from collegium.common.system.privileges import acting_as
+from collegium.common.system.text_file import read_text
 from orchestrator.cli.server import ConfigOption, load_hub_settings
 from orchestrator.common.settings_file import settings_file
 

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.chain.key_file import read_key
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
-from collegium.cli.output import (
+from collegium.common.chain.key_file import read_key
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
+from collegium.common.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
@@ -27,7 +27,7 @@ from collegium.cli.output import (
     list_result,
     print_status,
 )
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from contracts.protocol.governance_actions import (
     CreateTask,
     GovernanceAction,

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import bad_input
-from collegium.system.privileges import UnsafePathError, require_root_only
-from collegium.system.text_file import read_text
+from collegium.common.cli.output import bad_input
+from collegium.common.system.privileges import UnsafePathError, require_root_only
+from collegium.common.system.text_file import read_text
 
 if TYPE_CHECKING:
     from contracts.protocol.deployment import Deployment

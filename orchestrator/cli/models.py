@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
-from collegium.system.files import atomic_write
+from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, list_result
+from collegium.common.system.files import atomic_write
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
 

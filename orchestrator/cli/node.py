@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, list_result
+from collegium.common.cli.output import CommandGroup, CommandResult, list_result
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.waiting import Wait, action_result

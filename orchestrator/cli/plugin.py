@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, bad_input
+from collegium.common.cli.output import CommandGroup, CommandResult, bad_input
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
 

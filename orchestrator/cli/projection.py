@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, CommandGroup, CommandResult, bad_input
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, CommandGroup, CommandResult, bad_input
 from orchestrator.cli.server import HubSettings, as_hub_user, audit_local_operation, resolve_setting
 
 if TYPE_CHECKING:
@@ -59,8 +59,8 @@ def rebuild(
     The worker may keep running; it waits while the tables are replaced. An interrupted rebuild leaves the
     tables unchanged and resumes when you run it again.
     """
-    from collegium.system.privileges import require_root_only
-    from collegium.web.audit_context import audit_as, build_local_context
+    from collegium.common.system.privileges import require_root_only
+    from collegium.common.web.audit_context import audit_as, build_local_context
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.database.lease import LeaseLostError, WorkerLease
@@ -86,8 +86,8 @@ def rebuild(
 @contextmanager
 def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """Yield the repair service for the hub's database, with a SQLite replica in `replica_file`."""
-    from collegium.chain.client import EndpointPool
-    from collegium.web.errors import ApiError
+    from collegium.common.chain.client import EndpointPool
+    from collegium.common.web.errors import ApiError
     from orchestrator.chain.ports import ChainError
     from orchestrator.chain.reader import RpcChainReader
     from orchestrator.common.clock import SystemClock

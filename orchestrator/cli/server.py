@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import click
 import typer
 
-from collegium.cli.output import CommandError, bad_input, exit_on_error
-from collegium.system.garbage_collection import restore_full_collections
-from collegium.system.privileges import acting_as
+from collegium.common.cli.output import CommandError, bad_input, exit_on_error
+from collegium.common.system.garbage_collection import restore_full_collections
+from collegium.common.system.privileges import acting_as
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -57,7 +57,7 @@ def serve(_config: ConfigOption = None) -> None:
     """Serve the REST API and the dashboard on the configured host and port."""
     import uvicorn
 
-    from collegium.web.connections import prepare_server
+    from collegium.common.web.connections import prepare_server
     from orchestrator.app import create_app_from_environment
 
     settings = become_hub_user()
@@ -127,7 +127,7 @@ def become_hub_user() -> "Settings":
 
 def audit_local_operation(settings: "Settings", operation: str) -> None:
     """Append an audit log entry for a command that changes no database rows, such as a backup."""
-    from collegium.web.audit_context import build_local_context
+    from collegium.common.web.audit_context import build_local_context
     from orchestrator.audit.queries import AuditRepository
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database
@@ -177,7 +177,7 @@ def translate_database_errors() -> Iterator[None]:
     """Re-raise database errors in the block as `CommandError`."""
     from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
-    from collegium.web.errors import DatabaseUnavailableError
+    from collegium.common.web.errors import DatabaseUnavailableError
     from orchestrator.migrations.revision import UnknownSchemaError
 
     try:
@@ -200,7 +200,7 @@ def resolve_setting(load: Callable[[], Result]) -> Result:
     Raises:
         CommandError: A setting, or a file that it names, is invalid.
     """
-    from collegium.chain.key_file import ChainKeyError
+    from collegium.common.chain.key_file import ChainKeyError
     from contracts.errors import ProtocolError
     from orchestrator.settings import SettingsError
 

@@ -7,8 +7,8 @@ import os
 import pwd
 from pathlib import Path
 
-from collegium.cli.output import bad_input
-from collegium.system.privileges import Account, drop_privileges
+from collegium.common.cli.output import bad_input
+from collegium.common.system.privileges import Account, drop_privileges
 from orchestrator.settings import Settings
 
 HUB, SUPERLINK, PROXY = "", "-superlink", "-proxy"

@@ -5,8 +5,9 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import (
+from collegium.client.api import Client
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
@@ -14,8 +15,7 @@ from collegium.cli.output import (
     print_status,
     result_command,
 )
-from collegium.client.api import Client
-from collegium.system.files import atomic_writer
+from collegium.common.system.files import atomic_writer
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.api.rounds import RoundResponse
 from contracts.digests import file_digest

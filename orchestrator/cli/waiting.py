@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, CommandResult, print_status
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, CommandResult, print_status
 
 if TYPE_CHECKING:
     from collegium.client.api import Client

@@ -1,8 +1,8 @@
-"""The exceptions that only the hub raises. The general ones are in `collegium.web.errors`."""
+"""The exceptions that only the hub raises. The general ones are in `collegium.common.web.errors`."""
 
 from http import HTTPStatus
 
-from collegium.web.errors import ApiError, UnprocessableError
+from collegium.common.web.errors import ApiError, UnprocessableError
 
 
 class BadSignatureError(UnprocessableError):

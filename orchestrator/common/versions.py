@@ -3,7 +3,7 @@
 from hashlib import sha256
 from http import HTTPStatus
 
-from collegium.web.errors import ApiError
+from collegium.common.web.errors import ApiError
 from contracts.api.tasks import TaskResponse
 
 _VERSION_CHARACTERS = 32

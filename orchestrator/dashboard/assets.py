@@ -7,7 +7,7 @@ from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
-from collegium.web.assets import list_assets
+from collegium.common.web.assets import list_assets
 
 STATIC_FOLDER = Path(__file__).with_name("static")
 MODULES_FOLDER = Path(__file__).with_name("node_modules")

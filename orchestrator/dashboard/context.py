@@ -14,8 +14,8 @@ from fastapi.responses import RedirectResponse, Response
 from pydantic import BaseModel, ValidationError
 from starlette.datastructures import QueryParams
 
-from collegium.web.audit_context import set_audit_caller, set_refusal_reason
-from collegium.web.errors import (
+from collegium.common.web.audit_context import set_audit_caller, set_refusal_reason
+from collegium.common.web.errors import (
     ApiError,
     ConflictError,
     NotFoundError,

@@ -19,9 +19,9 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
-from collegium.web.audit_context import set_refusal_reason
-from collegium.web.body_limits import read_body
-from collegium.web.errors import (
+from collegium.common.web.audit_context import set_refusal_reason
+from collegium.common.web.body_limits import read_body
+from collegium.common.web.errors import (
     ApiError,
     NotAllowedError,
     NotFoundError,

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import JSONResponse, RedirectResponse, Response
 
-from collegium.web.audit_context import set_audit_caller, set_refusal_reason
-from collegium.web.errors import ApiError, NotAllowedError, UnauthenticatedError
+from collegium.common.web.audit_context import set_audit_caller, set_refusal_reason
+from collegium.common.web.errors import ApiError, NotAllowedError, UnauthenticatedError
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard.html_route import (
     RETURN_COOKIE,

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import Response
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
 from orchestrator.dashboard.sign_in import render_sign_in_page, render_signed_in_page

@@ -7,8 +7,8 @@ from pathlib import Path
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
-from collegium.web.assets import MEDIA_TYPES, list_assets
-from collegium.web.errors import NotFoundError
+from collegium.common.web.assets import MEDIA_TYPES, list_assets
+from collegium.common.web.errors import NotFoundError
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.html_route import HtmlRoute
 

@@ -14,8 +14,8 @@ from typing import Any, TypeVar, cast
 
 from sqlalchemy import select
 
-from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
-from collegium.web.errors import ApiError
+from collegium.common.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
+from collegium.common.web.errors import ApiError
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import ONLY_ROW, Lease

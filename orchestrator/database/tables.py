@@ -7,7 +7,7 @@ from pathlib import Path
 from sqlalchemy import MetaData, String, Text, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.database.base import Base, Record
+from collegium.common.database.base import Base, Record
 
 ONLY_ROW = 1
 """The primary key of the lease."""
@@ -48,8 +48,8 @@ def load_alerts(unit: Session) -> dict[str, str]:
 def all_tables() -> MetaData:
     """Import every `tables.py` of the hub and return the combined metadata."""
     package = Path(__file__).parents[1]
-    import_module("collegium.access.audit_log")
-    import_module("collegium.notifications.tables")
+    import_module("collegium.common.access.audit_log")
+    import_module("collegium.common.notifications.tables")
     for file in (*package.glob("*/tables.py"), *package.glob("*/*/tables.py")):
         import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
     return Base.metadata

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from collegium.web.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
-from collegium.web.rate_limiter import RateLimiter
+from collegium.common.web.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
+from collegium.common.web.rate_limiter import RateLimiter
 from contracts.api.identity import Role
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import Index, String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, Base, RowNumber
+from collegium.common.database.base import Address, Base, RowNumber
 
 
 class StreamRow(Base):

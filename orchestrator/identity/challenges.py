@@ -11,7 +11,7 @@ from typing import Literal
 
 from sqlalchemy import select
 
-from collegium.web.errors import UnauthenticatedError
+from collegium.common.web.errors import UnauthenticatedError
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.sessions import find_session, store_session

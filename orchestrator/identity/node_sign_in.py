@@ -5,8 +5,8 @@ from functools import cached_property
 
 from eth_utils.address import to_checksum_address
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.errors import UnauthenticatedError
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.errors import UnauthenticatedError
 from contracts.api.identity import TokenSecretResponse
 from contracts.digests import format_digest
 from contracts.protocol.deployment import Deployment

@@ -18,9 +18,9 @@ from joserfc.errors import JoseError
 from joserfc.jwk import KeySet
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from collegium.http.client import open_client
-from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
-from collegium.web.errors import UnauthenticatedError, UnavailableError
+from collegium.common.http.client import open_client
+from collegium.common.system.clock_skew import MAX_CLOCK_SKEW_S
+from collegium.common.web.errors import UnauthenticatedError, UnavailableError
 from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity
 
 _TIMEOUT_S = 10.0

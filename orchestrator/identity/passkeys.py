@@ -24,8 +24,8 @@ from webauthn.helpers import (
 )
 from webauthn.helpers.exceptions import WebAuthnException
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.errors import (
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.errors import (
     ConflictError,
     NotAllowedError,
     UnauthenticatedError,

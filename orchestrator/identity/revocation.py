@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable
 
 from sqlalchemy import Table, delete, select
 
-from collegium.access.credentials import TOKEN_KIND, TOKENS_TABLE, Lineage
-from collegium.web.errors import NotAllowedError
+from collegium.common.access.credentials import TOKEN_KIND, TOKENS_TABLE, Lineage
+from collegium.common.web.errors import NotAllowedError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
 from orchestrator.database import UnitOfWork

@@ -6,7 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 from pydantic import Field
 
-from collegium.web.pagination import PagingDep
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.identity import (
     ChallengeResponse,

@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 
 from sqlalchemy import delete, select
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.errors import NotFoundError, UnauthenticatedError
-from collegium.web.keyset import Key, Page
-from collegium.web.tokens import hash_secret
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.errors import NotFoundError, UnauthenticatedError
+from collegium.common.web.keyset import Key, Page
+from collegium.common.web.tokens import hash_secret
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork

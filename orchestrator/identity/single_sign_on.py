@@ -8,7 +8,7 @@ from typing import Self, cast
 
 from pydantic import TypeAdapter
 
-from collegium.web.errors import NotAllowedError
+from collegium.common.web.errors import NotAllowedError
 from contracts.api.identity import Role
 from contracts.protocol.messages import Address
 

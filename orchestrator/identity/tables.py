@@ -5,8 +5,8 @@ from typing import Literal
 from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column, relationship
 
-from collegium.access.credentials import UNIQUE_IDS, ApiToken, Credential, DerivedRecord
-from collegium.database.base import Address, Base, Record, RowNumber
+from collegium.common.access.credentials import UNIQUE_IDS, ApiToken, Credential, DerivedRecord
+from collegium.common.database.base import Address, Base, Record, RowNumber
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import Principal
 

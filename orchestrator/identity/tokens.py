@@ -14,11 +14,11 @@ from typing import Annotated
 from pydantic import ConfigDict, Field, StrictBool
 from sqlalchemy import delete, select
 
-from collegium.system.files import atomic_writer
-from collegium.web.audit_context import audit_as, build_local_context
-from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
-from collegium.web.keyset import Key, Page
-from collegium.web.tokens import require_within_lifetime
+from collegium.common.system.files import atomic_writer
+from collegium.common.web.audit_context import audit_as, build_local_context
+from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
+from collegium.common.web.keyset import Key, Page
+from collegium.common.web.tokens import require_within_lifetime
 from contracts.api.base import Name, StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address

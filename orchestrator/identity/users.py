@@ -7,9 +7,9 @@ from typing import Annotated, Literal
 from pydantic import Field
 from sqlalchemy import delete, select
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
-from collegium.web.keyset import Key, Page
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
+from collegium.common.web.keyset import Key, Page
 from contracts.api.identity import TicketResponse, UserResponse
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node

@@ -4,7 +4,7 @@ from alembic import command
 from alembic.config import Config
 from sqlalchemy.orm import Session
 
-from collegium.database.engine import open_engine, with_write_lock
+from collegium.common.database.engine import open_engine, with_write_lock
 from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.database.tables import all_tables

@@ -5,7 +5,7 @@ from importlib.resources import files
 
 from sqlalchemy import Connection, inspect, text
 
-from collegium.database.engine import open_engine
+from collegium.common.database.engine import open_engine
 
 _MIGRATION = re.compile(r"(\d{4})_\w+\.py")
 

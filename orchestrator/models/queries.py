@@ -6,8 +6,8 @@ from typing import Any
 from sqlalchemy import Select, case, func, select, tuple_
 from sqlalchemy.orm import undefer
 
-from collegium.database.base import collate_binary
-from collegium.web.keyset import Key
+from collegium.common.database.base import collate_binary
+from collegium.common.web.keyset import Key
 from contracts.api.models import EvaluationResponse, ResultsResponse, ValidationSummaryResponse
 from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.document_kinds import Label

@@ -7,8 +7,8 @@ from fastapi import APIRouter, Path, Query
 from fastapi.responses import PlainTextResponse
 from pydantic import Field, model_validator
 
-from collegium.web.keyset import Page
-from collegium.web.pagination import PagingDep
+from collegium.common.web.keyset import Page
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage, Name, NonNegativeInt, StrictInteger
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import EvaluationResponse, ModelCardResponse, ModelResponse, ResultsResponse

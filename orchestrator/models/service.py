@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from collegium.web.errors import ConflictError, NotFoundError
-from collegium.web.keyset import Key, Page
+from collegium.common.web.errors import ConflictError, NotFoundError
+from collegium.common.web.keyset import Key, Page
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import (
     AncestorResponse,

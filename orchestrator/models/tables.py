@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import JSON, Float, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, DigestText, Record
+from collegium.common.database.base import Address, DigestText, Record
 
 
 class EvaluationRecord(Record):

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import select
 
-from collegium.web.errors import NotAllowedError, NotFoundError, UnprocessableError
-from collegium.web.rate_limiter import RateLimiter
+from collegium.common.web.errors import NotAllowedError, NotFoundError, UnprocessableError
+from collegium.common.web.rate_limiter import RateLimiter
 from contracts.api.models import MetricResponse, ValidationSummaryResponse
 from contracts.digests import sha256_digest
 from contracts.validation.results import Validation

@@ -6,7 +6,7 @@ from typing import Any
 from fastapi import APIRouter, Response
 
 import collegium
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.web.errors import DatabaseUnavailableError
 from contracts.api.health import VERSION_HEADER, HealthResponse, ReadyResponse
 from contracts.versions import NODE_MESSAGES
 from orchestrator.chain.projection.queries import ProjectionRepository

@@ -11,7 +11,7 @@ from typing import TextIO
 import structlog
 from structlog.typing import EventDict, Processor, ProcessorReturnValue, WrappedLogger
 
-from collegium.system.redaction import redact_secrets
+from collegium.common.system.redaction import redact_secrets
 from contracts.sanitize import truncate_middle
 
 _CHATTY = ("httpx", "httpcore", "urllib3", "alembic")

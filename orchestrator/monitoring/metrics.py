@@ -14,8 +14,8 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from collegium.notifications.metrics import WaitCollector
-from collegium.web.errors import ApiError
+from collegium.common.notifications.metrics import WaitCollector
+from collegium.common.web.errors import ApiError
 from contracts.api.events import DeliveryStatus
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.phase import Phase

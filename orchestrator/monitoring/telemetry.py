@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from fastapi import FastAPI
 
-from collegium.http.ca_bundle import CaBundleError, ca_bundle_path
-from collegium.http.proxies import build_no_proxy_env
+from collegium.common.http.ca_bundle import CaBundleError, ca_bundle_path
+from collegium.common.http.proxies import build_no_proxy_env
 from orchestrator.common.tracing import set_tracer
 from orchestrator.settings import Settings, SettingsError
 

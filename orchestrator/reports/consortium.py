@@ -2,7 +2,7 @@
 
 from functools import cached_property
 
-from collegium.web.errors import NotFoundError
+from collegium.common.web.errors import NotFoundError
 from contracts.api.lifecycle import EXPECTED_CAUSES
 from contracts.api.models import MetricResponse
 from contracts.api.nodes import NodeResponse

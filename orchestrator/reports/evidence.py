@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from sqlalchemy import select
 
-from collegium.web.errors import NotFoundError, UnavailableError
+from collegium.common.web.errors import NotFoundError, UnavailableError
 from contracts.audit.evidence import Index, ListedAnchor, stream_bundle
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Opened

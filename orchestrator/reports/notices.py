@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from collegium.notifications.notices import Notice, TaskNews, list_task_notices, quote_name
+from collegium.common.notifications.notices import Notice, TaskNews, list_task_notices, quote_name
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.reports.alerts import build_overview

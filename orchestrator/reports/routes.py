@@ -6,8 +6,8 @@ from typing import Any
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import HTMLResponse
 
+from collegium.common.web.pagination import PagingDep
 from collegium.study.report import CONTENT_SECURITY_POLICY
-from collegium.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.overview import OverviewResponse
 from contracts.api.processing_record import ProcessingRecordResponse

@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import Field
 from sqlalchemy import select, tuple_
 
-from collegium.web.errors import ConflictError, NotFoundError
+from collegium.common.web.errors import ConflictError, NotFoundError
 from contracts.api.rounds import CommentKind, CommentResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.lookups import require_node, require_task

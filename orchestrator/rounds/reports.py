@@ -4,7 +4,7 @@ from collections import Counter
 
 from pydantic import ValidationError
 
-from collegium.web.errors import ApiError, NotFoundError, TooLargeError
+from collegium.common.web.errors import ApiError, NotFoundError, TooLargeError
 from contracts.aggregation.spec import get_weighting
 from contracts.api.models import NetworkReportResponse
 from contracts.errors import ProtocolError

@@ -5,9 +5,9 @@ from typing import Literal
 
 from fastapi import APIRouter, Depends, Response
 
-from collegium.web.keyset import Page
-from collegium.web.media_types import json_response
-from collegium.web.pagination import Paging, PagingDep
+from collegium.common.web.keyset import Page
+from collegium.common.web.media_types import json_response
+from collegium.common.web.pagination import Paging, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.api.models import ReportResponse

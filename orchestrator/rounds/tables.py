@@ -3,7 +3,7 @@
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, DigestText, Record
+from collegium.common.database.base import Address, DigestText, Record
 from contracts.api.rounds import CommentKind
 from orchestrator.chain.projection.tables import DocumentKey
 

@@ -5,7 +5,7 @@ from operator import attrgetter
 
 from sqlalchemy import delete, func, select
 
-from collegium.database.base import DigestText
+from collegium.common.database.base import DigestText
 from contracts.api.drafts import TaskTemplateResponse
 from contracts.api.statistics import StatisticsResponse
 from contracts.task import TaskSpec

@@ -4,9 +4,9 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Response
 
-from collegium.web.keyset import Page
-from collegium.web.pagination import PagingDep
-from collegium.web.preconditions import entity_tag
+from collegium.common.web.keyset import Page
+from collegium.common.web.pagination import PagingDep
+from collegium.common.web.preconditions import entity_tag
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
 from contracts.api.tasks import ApprovalResponse, ImprovementResponse, LifecycleResponse, TaskResponse

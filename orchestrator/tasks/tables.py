@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, DigestText, Record
+from collegium.common.database.base import Address, DigestText, Record
 from contracts.api.lifecycle import Party, WaitCause
 
 NO_TASK = 0

@@ -10,18 +10,18 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPBearer
 from starlette.types import Scope
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.body_limits import (
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.body_limits import (
     ANONYMOUS_BODY_LIMIT_BYTES,
     BODY_LIMIT_BYTES,
     LARGE_BODY_LIMIT_BYTES,
     LARGE_MAX_VALUES,
     MAX_VALUES,
 )
-from collegium.web.connections import assign_to_account
-from collegium.web.errors import UnauthenticatedError
-from collegium.web.media_types import JsonRequest, JsonRoute
-from collegium.web.preconditions import apply_etag
+from collegium.common.web.connections import assign_to_account
+from collegium.common.web.errors import UnauthenticatedError
+from collegium.common.web.media_types import JsonRequest, JsonRoute
+from collegium.common.web.preconditions import apply_etag
 from contracts.api.identity import Role
 from orchestrator.web.access import permissions
 from orchestrator.web.access.api_limits import Throttle

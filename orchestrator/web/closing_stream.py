@@ -6,8 +6,8 @@ from http import HTTPStatus
 from starlette.responses import Content, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from collegium.web.errors import TooManyRequestsError, UnavailableError
-from collegium.web.problems import to_problem_response
+from collegium.common.web.errors import TooManyRequestsError, UnavailableError
+from collegium.common.web.problems import to_problem_response
 
 
 class ClosingStream(StreamingResponse):

@@ -12,8 +12,8 @@ from typing import Any, Protocol, TypeVar
 from starlette.requests import ClientDisconnect
 from starlette.types import Scope
 
-from collegium.web.connections import CONNECTION
-from collegium.web.errors import ApiError
+from collegium.common.web.connections import CONNECTION
+from collegium.common.web.errors import ApiError
 from contracts.errors import ProtocolError
 
 logger = logging.getLogger(__name__)

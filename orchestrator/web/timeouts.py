@@ -15,7 +15,7 @@ from http import HTTPStatus
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from collegium.web.problems import problem_response
+from collegium.common.web.problems import problem_response
 
 REQUEST_TIMEOUT_S = 60.0
 IDLE_TIMEOUT_S = 60.0

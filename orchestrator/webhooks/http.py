@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from collegium.http.ca_bundle import CaBundleError, load_ssl_context
+from collegium.common.http.ca_bundle import CaBundleError, load_ssl_context
 from orchestrator.common.errors import WebhookDeliveryError, WebhookRefusedError
 from orchestrator.webhooks.addresses import Address, is_public, resolve
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import Select, func, select
 
-from collegium.web.errors import NotFoundError, UnavailableError, UnprocessableError
-from collegium.web.keyset import NEWEST, Key, Page
+from collegium.common.web.errors import NotFoundError, UnavailableError, UnprocessableError
+from collegium.common.web.keyset import NEWEST, Key, Page
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork

@@ -3,8 +3,8 @@
 from sqlalchemy import JSON, BigInteger, ForeignKey, Index, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.access.credentials import DerivedRecord
-from collegium.database.base import Address, Record, RowNumber
+from collegium.common.access.credentials import DerivedRecord
+from collegium.common.database.base import Address, Record, RowNumber
 from contracts.api.events import DeliveryStatus
 from orchestrator.events.rules import Announcement, is_visible_to_network
 

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from collegium.system.clock import has_elapsed
+from collegium.common.system.clock import has_elapsed
 from contracts.api.lifecycle import NetworkTask
 from contracts.protocol import settlement
 from contracts.protocol.absence import AbsenceReason

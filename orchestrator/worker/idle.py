@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from sqlalchemy import exists, func, select
 
-from collegium.access.audit_log import AuditLogRow
+from collegium.common.access.audit_log import AuditLogRow
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.rules import IN_FLIGHT
 from orchestrator.chain.outbox.tables import IntentRow

@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from queue import SimpleQueue
 
-from collegium.chain.client import EndpointPool
-from collegium.system.retry import backoff_delay_s
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.chain.client import EndpointPool
+from collegium.common.system.retry import backoff_delay_s
+from collegium.common.web.errors import DatabaseUnavailableError
 from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit import self_check

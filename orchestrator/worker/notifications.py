@@ -5,8 +5,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 from sqlalchemy import delete
 
-from collegium.notifications.notifier import INTERVAL_S, Notifier
-from collegium.system.clock import has_elapsed
+from collegium.common.notifications.notifier import INTERVAL_S, Notifier
+from collegium.common.system.clock import has_elapsed
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 from orchestrator.database.tables import AlertRecord, load_alerts

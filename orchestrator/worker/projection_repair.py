@@ -6,7 +6,7 @@ persistent, so an interrupted repair resumes where it stopped.
 
 from dataclasses import dataclass, replace
 
-from collegium.web.errors import ConflictError
+from collegium.common.web.errors import ConflictError
 from orchestrator.chain.ports import Block, ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.rows import first_difference

@@ -8,8 +8,8 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from collegium.web.audit_context import AuditAction, AuditContext
-from collegium.web.correlation import new_correlation_id
+from collegium.common.web.audit_context import AuditAction, AuditContext
+from collegium.common.web.correlation import new_correlation_id
 from orchestrator.artifacts.expiry import has_expired, is_proposed_again, iter_unaccepted
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import select
 
-from collegium.system.clock import has_elapsed
+from collegium.common.system.clock import has_elapsed
 from contracts.api.lifecycle import EXPECTED_CAUSES, NetworkTask, Party, Wait, WaitCause
 from contracts.api.tasks import NetworkPartResponse
 from contracts.protocol.absence import AbsenceReason

@@ -16,7 +16,7 @@ from contracts.job import PARENT, Job, JobFiles
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
 from tier_global.rounds.scoring import compute_harm_scale
-from tier_local.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.common.report import ADAPTER_FILE, REPORT_FILE
 
 Array = NDArray[np.float64]
 Attack = Callable[["Coalition", "Round"], Array]

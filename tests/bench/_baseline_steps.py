@@ -12,18 +12,18 @@ from pathlib import Path
 
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
-from tier_local.data.records import TRAINING_FILE, read_records
-from tier_local.kinds import load_kind
-from tier_local.models import model_cache as cache
+from tier_local.learning.data.records import TRAINING_FILE, read_records
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.models import model_cache as cache
 
 
 def main(spec_file: str, parent_file: str, model_cache: str, data_folder: str, rounds: str) -> None:
     """Train on the batches that the site draws in each round, and print the durations."""
     start_s = time.perf_counter()
 
-    from tier_local.kinds.language.encoding import Encoder
-    from tier_local.models.tokenizer import load_tokenizer
-    from tier_local.training.learner import Learner, batch_seed
+    from tier_local.learning.kinds.language.encoding import Encoder
+    from tier_local.learning.models.tokenizer import load_tokenizer
+    from tier_local.learning.training.learner import Learner, batch_seed
 
     imports_s = time.perf_counter() - start_s
     spec = TaskSpec.parse(Path(spec_file).read_bytes())

@@ -10,11 +10,11 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from collegium.system.files import atomic_writer
+from collegium.common.system.files import atomic_writer
 from deploy.demo.icd10 import CODES_PER_LETTER, LETTERS, list_codes
 from tests.bench._size import TINY
 from tests.support.kind_data import Rows
-from tier_local.files import DEFAULT_CACHE
+from tier_local.common.files import DEFAULT_CACHE
 
 _ENCODER, _COMPONENTS, _BATCH_SIZE = "sentence-transformers/all-MiniLM-L6-v2", 64, 64
 _EMBEDDINGS_FILE = (

@@ -8,7 +8,7 @@ from pydantic import BaseModel
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from tier_local.report import ADAPTER_FILE
+from tier_local.common.report import ADAPTER_FILE
 
 FOLDER_VARIABLE = "COLLEGIUM_BENCH_FOLDER"
 """Names the engine's work folder to all of its processes."""

@@ -17,7 +17,7 @@ from tests.bench._engine_job import FOLDER_VARIABLE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
 from tests.bench._tasks import PROFILE, Task, add_model, make_scratch_folder
 from tests.support.paths import REPOSITORY
-from tier_local.runners.environment import SITE_ENVIRONMENT
+from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
 
 TIMEOUT_S = 7200
 # All processes of a PID namespace end with its first one.

@@ -10,15 +10,15 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from collegium.system.files import atomic_write, locked_folder
+from collegium.common.system.files import atomic_write, locked_folder
 from contracts.digests import sha256_digest
 from contracts.task.defaults import LANGUAGE_GRAD_NORM
 from tests.bench._methods import iter_flat_rounds
 from tests.bench._runs import Result, evaluate, validate
 from tests.bench._size import TINY
 from tests.bench._tasks import Task, make_scratch_folder
-from tier_local.data.records import TRAINING_FILE, count_lines
-from tier_local.training.local import search_learning_rate
+from tier_local.learning.data.records import TRAINING_FILE, count_lines
+from tier_local.learning.training.local import search_learning_rate
 
 _STORE = (make_scratch_folder() if TINY else Path(__file__).parent) / "flat_baselines.json"
 _FIRST_RATE = 0.004

@@ -28,12 +28,12 @@ from tests.support.one_hospital import CHAT, make_task, run_request
 from tests.support.replies import decode_success
 from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
 from tests.support.task_specs import changed, task_spec
-from tier_local.kinds import load_kind
-from tier_local.kinds.language.encoding import Example
-from tier_local.models.language_model import load_model
-from tier_local.models.tokenizer import load_tokenizer
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.learning.training.learner import Learner
 from tier_local.site.doctor import check_task
-from tier_local.training.learner import Learner
 
 _GPU = torch.device("cuda:0")
 _PROMPT_TOKENS, _SHARED_TOKENS = 64, 35
@@ -138,7 +138,10 @@ def measure_step(step: Step) -> StepResult:
 
     with _hollow_model(step) as folder:
         # The trial of packing needs real values.
-        with without_arithmetic(), patch("tier_local.models.packing.supports_packing", return_value=True):
+        with (
+            without_arithmetic(),
+            patch("tier_local.learning.models.packing.supports_packing", return_value=True),
+        ):
             learner = Learner(kind := load_kind(spec.data, folder), spec, 1, _GPU)
             parameters = learner.model.adapter.parameters
             parent = {name: np.zeros(each.shape, np.float32) for name, each in parameters.items()}

@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 from rich.console import Console
 
-from collegium.system.processes import ProcessTree
+from collegium.common.system.processes import ProcessTree
 from deploy.demo import profile
 from deploy.demo.cli import new_run_folder
 from deploy.demo.run import DemoOptions, DemoRun

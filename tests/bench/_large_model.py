@@ -28,10 +28,10 @@ from tests.bench._size import TINY
 from tests.support.federation import Federation, provision
 from tests.support.flower_rig import until
 from tests.support.local_world import LocalWorld, draft, start, write_records
-from tier_local.models import model_cache
-from tier_local.models.model_files import INDEX_FILE, WEIGHTS_FILE
-from tier_local.models.model_size import count_parameters
-from tier_local.report import ADAPTER_FILE, REPORT_FILE, EvaluateReport, TrainReport
+from tier_local.common.report import ADAPTER_FILE, REPORT_FILE, EvaluateReport, TrainReport
+from tier_local.learning.models import model_cache
+from tier_local.learning.models.model_files import INDEX_FILE, WEIGHTS_FILE
+from tier_local.learning.models.model_size import count_parameters
 
 if TYPE_CHECKING:
     from torch import Tensor

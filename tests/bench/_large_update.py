@@ -38,7 +38,7 @@ from tests.support.federation import SITES, Federation, provision
 from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
 from tests.support.local_world import LocalWorld
 from tests.support.task_specs import task_spec
-from tier_local.network import Network
+from tier_local.common.network import Network
 from tier_local.site.policy.network_policy import build_network_policy
 
 UPDATE_MB = int(os.environ.get("COLLEGIUM_BENCH_UPDATE_MB", 1 if TINY else 2_500))

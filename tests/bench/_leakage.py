@@ -10,8 +10,8 @@ import collegium
 from deploy.demo import icd10
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, add_model, initialize_task, make_scratch_folder
-from tier_local.data.records import parse_record
-from tier_local.evaluation.leakage_audit import AuditResult, LeakageAudit
+from tier_local.learning.data.records import parse_record
+from tier_local.learning.evaluation.leakage_audit import AuditResult, LeakageAudit
 
 TARGETS = 60 if TINY else 840
 """A coin puts about half of them into training."""

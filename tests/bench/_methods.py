@@ -10,9 +10,9 @@ from deploy.consortium.consortium import RoundResult
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.poison import POISONING_BACKEND, poison_adapter
 from tests.bench._tasks import Task
-from tier_local.data.records import TRAINING_FILE
-from tier_local.training.learner import batch_seed
-from tier_local.training.training_state import OptimizerState
+from tier_local.learning.data.records import TRAINING_FILE
+from tier_local.learning.training.learner import batch_seed
+from tier_local.learning.training.training_state import OptimizerState
 
 
 def play(task: Task) -> list[RoundResult]:

@@ -25,13 +25,13 @@ from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.task_specs import changed, task_spec
-from tier_local.data.records import Message, Record
-from tier_local.kinds import load_kind
-from tier_local.models import model_cache
+from tier_local.learning.data.records import Message, Record
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.models import model_cache
 
 if TYPE_CHECKING:
-    from tier_local.kinds.language.encoding import Encoder, Example
-    from tier_local.training.learner import Learner
+    from tier_local.learning.kinds.language.encoding import Encoder, Example
+    from tier_local.learning.training.learner import Learner
 
 STEPS, BATCH_SIZE = (1, 2) if TINY else (4, 8)
 REPETITIONS = 1 if TINY else 2
@@ -130,10 +130,10 @@ def _learner_throughput(model: Path, file: Path) -> float:
 def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Example"]]:
     import torch
 
-    from tier_local.kinds.language.encoding import Encoder
-    from tier_local.models.language_model import load_model
-    from tier_local.models.tokenizer import load_tokenizer
-    from tier_local.training.adapters import create_initial_adapter
+    from tier_local.learning.kinds.language.encoding import Encoder
+    from tier_local.learning.models.language_model import load_model
+    from tier_local.learning.models.tokenizer import load_tokenizer
+    from tier_local.learning.training.adapters import create_initial_adapter
 
     encoder = Encoder(load_tokenizer(model), SPEC.data)
     parent = create_initial_adapter(SPEC.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
@@ -141,7 +141,7 @@ def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Exampl
 
 
 def _learner(model: Path, spec: TaskSpec, encoder: "Encoder") -> "Learner":
-    from tier_local.training.learner import Learner
+    from tier_local.learning.training.learner import Learner
 
     return Learner(load_kind(spec.data, model), spec, THREADS)
 
@@ -151,10 +151,10 @@ def _trainer_throughput(model: Path, file: Path) -> float:
     import torch
     from transformers import DataCollatorForSeq2Seq, Trainer, TrainingArguments
 
-    from tier_local.kinds.language.encoding import Encoder
-    from tier_local.models.language_model import load_model
-    from tier_local.models.tokenizer import load_tokenizer
-    from tier_local.training.adapters import attach
+    from tier_local.learning.kinds.language.encoding import Encoder
+    from tier_local.learning.models.language_model import load_model
+    from tier_local.learning.models.tokenizer import load_tokenizer
+    from tier_local.learning.training.adapters import attach
 
     torch.set_num_threads(THREADS)
     tokenizer = load_tokenizer(model)
@@ -208,8 +208,8 @@ def _memory(model: Path, file: Path) -> tuple[float, float]:
     """
     import torch
 
-    from tier_local.models.language_model import load_model
-    from tier_local.models.tokenizer import load_tokenizer
+    from tier_local.learning.models.language_model import load_model
+    from tier_local.learning.models.tokenizer import load_tokenizer
 
     with tempfile.TemporaryDirectory() as stored:
         for part in (load_model(model, "float32", torch.device("cpu")), load_tokenizer(model)):

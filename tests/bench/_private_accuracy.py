@@ -14,9 +14,9 @@ from deploy.demo import icd10
 from tests.bench._runs import compute_accuracy
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, initialize_task, make_scratch_folder
-from tier_local.data.records import TRAINING_FILE
+from tier_local.common.report import ADAPTER_FILE
+from tier_local.learning.data.records import TRAINING_FILE
 from tier_local.privacy.accounting import calibrate
-from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import describe_job
 from tier_local.site.simulated import ApprovalOptions
 

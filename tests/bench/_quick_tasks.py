@@ -16,7 +16,7 @@ from tests.bench._medquad import find_medquad
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, TEST_FILE, Task, draft_task, make_scratch_folder
 from tests.support.kind_data import Rows
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
 
 _BLOCKS = 1 if TINY else 2
 _TRAINING, _HELDOUT = (20, 12) if TINY else (200, 30)

@@ -11,7 +11,7 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import fmean
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.digests import sha256_digest
 from tests.bench._methods import play, train_federated
@@ -19,10 +19,10 @@ from tests.bench._rows import format_relaxed_rules
 from tests.bench._size import TINY
 from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
 from tests.support.paths import REPOSITORY
-from tier_local.data.records import HELDOUT_FILE
-from tier_local.kinds.language.encoding import Example
-from tier_local.training.learner import Learner
-from tier_local.training.local import search_learning_rate
+from tier_local.learning.data.records import HELDOUT_FILE
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.local import search_learning_rate
 
 SEEDS = range(1, 1 + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
 _STORE = make_scratch_folder() if TINY else Path("var/bench/runs")

@@ -13,7 +13,7 @@ from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS
 from tests.bench._size import TINY
 from tests.bench._tasks import add_model
-from tier_local.evaluation.results import CENTRAL, FEDERATED
+from tier_local.learning.evaluation.results import CENTRAL, FEDERATED
 
 _EXAMPLE = importlib.import_module("examples.financial-sentiment.run")
 _ROW = "skew.sentiment_lora_accuracy"

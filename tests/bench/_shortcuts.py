@@ -16,10 +16,10 @@ from torch import Tensor
 
 from tests.bench._size import TINY
 from tests.bench._tasks import Task, make_scratch_folder
-from tier_local.kinds.language.activation_cache import ActivationCache
-from tier_local.kinds.language.encoding import Batch, Example
-from tier_local.models.blocks import get_blocks
-from tier_local.models.language_model import patch_forward
+from tier_local.learning.kinds.language.activation_cache import ActivationCache
+from tier_local.learning.kinds.language.encoding import Batch, Example
+from tier_local.learning.models.blocks import get_blocks
+from tier_local.learning.models.language_model import patch_forward
 
 _STORE = Path("var/bench/activations.sqlite")
 _compute_hidden_states = ActivationCache.hidden_states

@@ -37,10 +37,10 @@ from tests.support.kind_data import Rows
 from tests.support.recovery import Attacker, Values, Weights, list_values, make_patients
 from tier_global.node.inner import EvaluationResult
 from tier_global.rounds.scoring import MAX_MAGNITUDE_RATIO
-from tier_local.data.records import TRAINING_FILE
-from tier_local.kinds.module import ModuleKind, collate
-from tier_local.report import ADAPTER_FILE, REPORT_FILE
-from tier_local.tasks.check import load_records
+from tier_local.common.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.learning.data.records import TRAINING_FILE
+from tier_local.learning.kinds.module import ModuleKind, collate
+from tier_local.learning.tasks.check import load_records
 
 NETWORKS, PATIENTS, HIDDEN_UNITS = 4, 100 if TINY else 300, 32
 _TRAP_UNITS = list(range(3, HIDDEN_UNITS))

@@ -24,15 +24,15 @@ from deploy.consortium.partition import DataFolders, find_hospitals
 from deploy.demo import icd10, profile, random_llama, toy_data
 from tests.bench._size import TINY
 from tests.support.task_specs import changed
-from tier_local.data.records import TRAINING_FILE, read_records
-from tier_local.kinds.language.activation_cache import ActivationCache
-from tier_local.kinds.language.encoding import Encoder, Example
-from tier_local.kinds.language.kind import CausalLm
-from tier_local.kinds.language.model import CausalLmModel
-from tier_local.models import model_cache
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.report import ADAPTER_FILE
-from tier_local.training.learner import Learner
+from tier_local.common.report import ADAPTER_FILE
+from tier_local.learning.data.records import TRAINING_FILE, read_records
+from tier_local.learning.kinds.language.activation_cache import ActivationCache
+from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.kinds.language.kind import CausalLm
+from tier_local.learning.kinds.language.model import CausalLmModel
+from tier_local.learning.models import model_cache
+from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.learning.training.learner import Learner
 
 PROFILE = profile.TINY if TINY else profile.DEMO
 TEST_FILE = "test.jsonl"

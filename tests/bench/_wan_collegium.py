@@ -18,7 +18,7 @@ from deploy.consortium.layout import RunLayout
 from deploy.node.setup import SERVER_KIT
 from tests.bench._slow_link import RemoteMachine
 from tests.bench._wan_task import WanTask
-from tier_local.provisioning.kit import Kit
+from tier_local.nvflare.provisioning.kit import Kit
 
 
 @dataclass(frozen=True)

@@ -12,9 +12,9 @@ from collegium.task_folder import BuiltTask
 from contracts.adapter.manifest import Tensors
 from deploy.consortium.partition import DataFolders, find_hospitals, write_partition
 from tests.bench._size import TINY
-from tier_local.data.records import TEST_FILE, TRAINING_FILE, read_records
-from tier_local.kinds import load_kind
-from tier_local.training.learner import Learner, batch_seed
+from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_records
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.training.learner import Learner, batch_seed
 
 NETWORKS, HOSPITALS_PER_NETWORK = (2, 1) if TINY else (3, 2)
 FLAT_ROUNDS = 1 if TINY else 3

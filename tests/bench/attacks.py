@@ -33,9 +33,9 @@ from tests.bench._scenarios import SEEDS, Scenario
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, build_demo_task
 from tests.support.kind_data import Rows
-from tier_local.tasks.check import load_records
-from tier_local.training.label_offsets import compute_offsets, with_offsets
-from tier_local.training.learner import Learner
+from tier_local.learning.tasks.check import load_records
+from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
+from tier_local.learning.training.learner import Learner
 
 _ATTACKERS, _NETWORKS = (2, 5) if TINY else (3, 8)
 _SETTING = f"{_ATTACKERS} of {_NETWORKS} networks, seeds {list(SEEDS)}"

@@ -37,9 +37,9 @@ from tests.bench._size import TINY
 from tests.bench._studies import Study, has_data, read_eicu, read_stroke_trial
 from tests.support.exports import run_onnx
 from tests.support.kind_data import make_follow_up
+from tier_local.learning.training.task_model import LOG_ODDS
 from tier_local.site import mechanisms
 from tier_local.site.validation import Cohort
-from tier_local.training.task_model import LOG_ODDS
 
 _COX_PENALTY = 0.1
 """Of 0.01 and 0.1, the better ridge penalty in that cross-validation."""

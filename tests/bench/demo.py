@@ -17,7 +17,7 @@ from deploy.demo.report import RunReport
 from tests.bench._engines import run_demo
 from tests.bench._rows import Row
 from tests.bench._tasks import PROFILE, make_scratch_folder
-from tier_local.run import RUN_FILE
+from tier_local.learning.run import RUN_FILE
 
 _MEMORY_INTERVAL_S = 2.0
 _LAUNCH_INTERVAL_S = 0.02

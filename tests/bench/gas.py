@@ -22,7 +22,7 @@ from eth_utils.crypto import keccak
 from web3.types import Nonce
 from web3.utils.address import get_create_address
 
-from collegium.chain.safe_web3 import Account
+from collegium.common.chain.safe_web3 import Account
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS

@@ -34,12 +34,13 @@ from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.federation import Federation, provision
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, write_records
-from tier_local.models import model_cache
-from tier_local.network import Network
-from tier_local.report import TrainReport
+from tier_local.common.files import read_spec
+from tier_local.common.network import Network
+from tier_local.common.report import TrainReport
+from tier_local.learning.models import model_cache
+from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
+from tier_local.nvflare.runners.participant import get_running_pid
 from tier_local.runners import commands
-from tier_local.runners.environment import SITE_ENVIRONMENT
-from tier_local.runners.participant import get_running_pid
 
 MAX_OVERHEAD_S = 3.0
 MAX_MODEL_LOAD_S = 2.0
@@ -281,7 +282,7 @@ def _train(federation: Federation, network_file: Path, round_number: int) -> Tra
     world = federation.world
     job, files = commands.describe_job(
         "train",
-        commands.read_spec(world.spec_file),
+        read_spec(world.spec_file),
         world.initial_adapter_file,
         round_number=round_number,
         deadline_unix_s=time.time() + _ROUND_TIMEOUT_S,

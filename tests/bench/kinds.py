@@ -39,10 +39,10 @@ from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
 from tests.support.kind_data import Rows, save_tiny_encoder
 from tier_global.node.inner import EvaluationResult
-from tier_local.data.records import TRAINING_FILE, read_records
-from tier_local.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.common.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.learning.data.records import TRAINING_FILE, read_records
+from tier_local.learning.training.learner import Learner
 from tier_local.site.simulated import ApprovalOptions
-from tier_local.training.learner import Learner
 
 _POISONER = "poisoner"
 _FEW_PATIENTS = ("glucose",)

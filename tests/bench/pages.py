@@ -12,7 +12,7 @@ from pathlib import Path
 from fastapi.testclient import TestClient
 from sqlalchemy import insert
 
-from collegium.access.audit_log import AuditLogRow
+from collegium.common.access.audit_log import AuditLogRow
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
 from contracts.protocol.settlement import Fault

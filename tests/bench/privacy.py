@@ -19,13 +19,20 @@ from tests.bench._size import TINY
 from tests.bench._tasks import build_demo_task
 from tests.support.local_policies import make_private
 from tier_local.aggregation import masked_sums
-from tier_local.data.records import TRAINING_FILE
-from tier_local.evaluation.leakage_audit import AuditResult
-from tier_local.kinds import load_kind
-from tier_local.messages import FileReference, Mask, MaskedValuesReply, MaskingKeyReply, MaskSeedReply, Unmask
+from tier_local.exchange.messages import (
+    FileReference,
+    Mask,
+    MaskedValuesReply,
+    MaskingKeyReply,
+    MaskSeedReply,
+    Unmask,
+)
+from tier_local.learning.data.records import TRAINING_FILE
+from tier_local.learning.evaluation.leakage_audit import AuditResult
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.training.learner import Learner
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession
-from tier_local.training.learner import Learner
 
 SEEDS = range(1, 2 if TINY else 1 + int(os.environ.get("SEEDS") or 3))
 

@@ -26,7 +26,7 @@ from tests.bench import _sentiment
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SCENARIOS, SEEDS, Scenario
 from tests.bench._size import TINY
-from tier_local.evaluation.results import ALONE, CENTRAL, LOSS, PERSONALIZED, SHARED
+from tier_local.learning.evaluation.results import ALONE, CENTRAL, LOSS, PERSONALIZED, SHARED
 
 _MARGIN_NATS = 0.01
 _TUNED_CENTRAL = "fine-tuned central"

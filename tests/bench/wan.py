@@ -32,7 +32,7 @@ from tests.bench._size import TINY
 from tests.bench._tasks import make_scratch_folder
 from tests.bench._wan_task import FLAT_ROUNDS, HOSPITALS_PER_NETWORK, NETWORKS, WanTask
 from tier_global.node.inner import EvaluationResult
-from tier_local.report import REPORT_FILE, TrainReport
+from tier_local.common.report import REPORT_FILE, TrainReport
 
 _HOSPITAL_RECORDS = 200 if TINY else 1_250
 """Enough for the most inner rounds that a draft chooses."""

@@ -8,8 +8,8 @@ from typing import get_args
 import pytest
 from playwright.sync_api import Page, expect
 
-from collegium.machine.api.app import create_app
-from collegium.machine.api.store import ApiStore, Scope, TokenRequest
+from collegium.common.machine.api.app import create_app
+from collegium.common.machine.api.store import ApiStore, Scope, TokenRequest
 from contracts.api.lifecycle import Offer, OfferList, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port

@@ -8,7 +8,7 @@ from typing import Any
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
-from collegium.system.settings_file import read_values
+from collegium.common.system.settings_file import read_values
 from contracts.protocol.signatures import derive_address, new_private_key
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.settings import Settings, build_settings

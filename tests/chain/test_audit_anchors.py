@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from collegium.chain.errors import ChainError
-from collegium.chain.safe_web3 import Account
 from collegium.cli.main import app
+from collegium.common.chain.errors import ChainError
+from collegium.common.chain.safe_web3 import Account
+from collegium.common.web.audit_context import ANONYMOUS, NO_ROLE
 from collegium.verify.anchors import read_anchors
-from collegium.web.audit_context import ANONYMOUS, NO_ROLE
 from contracts.api.ledger import IntentStatus
 from contracts.audit.log import AuditEntry, epoch_root
 from orchestrator.audit.anchoring import AuditAnchoring

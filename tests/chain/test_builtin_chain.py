@@ -19,11 +19,11 @@ import psutil
 import pytest
 from eth_account import Account
 
-from collegium.chain.client import Rpc
-from collegium.chain.errors import RpcRejectedError
-from collegium.cli.output import CommandError
-from collegium.http.ca_bundle import CA_VARIABLE
-from collegium.machine.units import COLLEGIUM_PROGRAM
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.errors import RpcRejectedError
+from collegium.common.cli.output import CommandError
+from collegium.common.http.ca_bundle import CA_VARIABLE
+from collegium.common.machine.units import COLLEGIUM_PROGRAM
 from collegium.verify.checks import verify_task
 from collegium.verify.deployed import describe_wrong_contracts
 from contracts.protocol.deployment import BUILTIN_CHAIN_ID

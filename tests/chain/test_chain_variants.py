@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.client import Rpc
-from collegium.chain.errors import ChainError, ContractRevertError
-from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
-from collegium.chain.explorer import PROJECT
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.errors import ChainError, ContractRevertError
+from collegium.common.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
+from collegium.common.chain.explorer import PROJECT
 from collegium.verify import Verdict, verify_task
 from collegium.verify.artifact_source import FolderSource
 from collegium.verify.verdict import Suspect

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from collegium.client.errors import HubRejectedError
-from collegium.system.clock import Clock
+from collegium.common.hub_errors import HubRejectedError
+from collegium.common.system.clock import Clock
 from collegium.verify import verify_task
 from collegium.verify.cli import app as verify_app
 from collegium.verify.verdict import Suspect

@@ -8,8 +8,8 @@ import pytest
 import typer
 from eth_abi.abi import decode
 
-from collegium.chain import explorer
-from collegium.chain.client import Rpc
+from collegium.common.chain import explorer
+from collegium.common.chain.client import Rpc
 from contracts.protocol.signatures import derive_address
 from tests.chain.driver import FOUNDERS, FUNDER
 from tests.chain.history import ChainHistory

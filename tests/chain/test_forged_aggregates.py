@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.system.clock import Clock
+from collegium.common.system.clock import Clock
 from collegium.verify import verify_task
 from contracts.protocol.governance_actions import VoidRound
 from contracts.protocol.phase import Phase

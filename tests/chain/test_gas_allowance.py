@@ -5,7 +5,7 @@ from pathlib import Path
 
 from eth_account import Account
 
-from collegium.web.errors import TooManyRequestsError
+from collegium.common.web.errors import TooManyRequestsError
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.messages import Rotation
 from orchestrator.artifacts.folder import FolderArtifactStore

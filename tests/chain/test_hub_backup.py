@@ -9,9 +9,9 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from collegium.machine.encryption import create_backup_key
+from collegium.common.machine.encryption import create_backup_key
+from collegium.common.web.errors import NotAllowedError
 from collegium.verify.anchors import read_anchors
-from collegium.web.errors import NotAllowedError
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Admit, Dismiss
 from deploy.hub import restore

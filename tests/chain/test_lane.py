@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.errors import NonceUsedError
-from collegium.chain.sender import choose_gas_limit
-from collegium.chain.transactions import Fees, SignedTransaction
+from collegium.common.chain.errors import NonceUsedError
+from collegium.common.chain.sender import choose_gas_limit
+from collegium.common.chain.transactions import Fees, SignedTransaction
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Commit

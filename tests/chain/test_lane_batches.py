@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.client import Rpc
-from collegium.chain.endpoint import Endpoint, Request
-from collegium.chain.errors import NonceUsedError
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.endpoint import Endpoint, Request
+from collegium.common.chain.errors import NonceUsedError
 from contracts.protocol.events import Committed
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import Commit

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from collegium.chain import endpoint
-from collegium.chain.client import EndpointPool, Rpc
-from collegium.chain.errors import ChainError, ContractRevertError, RpcRateLimitError, RpcRejectedError
-from collegium.chain.provider_check import check_provider
-from collegium.chain.reverts import parse_revert_reason
-from collegium.chain.transactions import Fees
+from collegium.common.chain import endpoint
+from collegium.common.chain.client import EndpointPool, Rpc
+from collegium.common.chain.errors import ChainError, ContractRevertError, RpcRateLimitError, RpcRejectedError
+from collegium.common.chain.provider_check import check_provider
+from collegium.common.chain.reverts import parse_revert_reason
+from collegium.common.chain.transactions import Fees
 from collegium.verify.chain_source import ChainSource
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.views import calldata

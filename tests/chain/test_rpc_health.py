@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.client import EndpointPool
+from collegium.common.chain.client import EndpointPool
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpoints, split_by_severity

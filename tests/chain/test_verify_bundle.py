@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from collegium.common.web.errors import UnavailableError
 from collegium.verify import evidence as verifying
 from collegium.verify.cli import app
 from collegium.verify.snapshot import read_snapshot, record_snapshot
-from collegium.web.errors import UnavailableError
 from contracts.audit import evidence
 from contracts.audit.log import AuditEntry, AuditRow, epoch_root
 from contracts.protocol.events import Attested

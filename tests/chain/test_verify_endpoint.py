@@ -12,8 +12,8 @@ from eth_abi.abi import decode, encode
 from eth_utils.abi import collapse_if_tuple
 from eth_utils.crypto import keccak
 
-from collegium.chain.client import EndpointPool, Rpc
-from collegium.chain.errors import ChainError, RpcRejectedError
+from collegium.common.chain.client import EndpointPool, Rpc
+from collegium.common.chain.errors import ChainError, RpcRejectedError
 from collegium.verify import Verdict, verify_task
 from collegium.verify.artifact_source import FolderSource
 from collegium.verify.errors import NO_VERDICT_ERRORS, UnknownTaskError

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.errors import ChainError
+from collegium.common.chain.errors import ChainError
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed import SignatureChecks
 from collegium.verify.signers import PinnedSigners, parse_signers

@@ -17,7 +17,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from collegium.verify import cache, cli, verdicts_cli
 from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
 from collegium.verify.artifact_source import FolderSource

@@ -14,7 +14,7 @@ import numpy as np
 from eth_utils.crypto import keccak
 from web3 import HTTPProvider, Web3
 
-from collegium.chain.transactions import SignedTransaction
+from collegium.common.chain.transactions import SignedTransaction
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest

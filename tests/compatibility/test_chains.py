@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.provider_check import check_provider
+from collegium.common.chain.provider_check import check_provider
 from collegium.verify import verify_task
 from collegium.verify.artifact_source import FolderSource
 from contracts.protocol.phase import Phase

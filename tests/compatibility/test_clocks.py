@@ -10,8 +10,8 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from collegium.chain.provider_check import check_provider
-from collegium.system.clock import Clock
+from collegium.common.chain.provider_check import check_provider
+from collegium.common.system.clock import Clock
 from tests.chain.provider import Quirks, running_provider
 from tests.faults.hub import TASK, eventually
 from tests.faults.snapshot import Snapshot

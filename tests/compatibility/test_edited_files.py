@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.key_file import read_key
-from collegium.cli.output import CommandError
-from collegium.system.files import PrivateFileError, read_private
-from collegium.system.settings_file import render_toml
+from collegium.common.chain.key_file import read_key
+from collegium.common.cli.output import CommandError
+from collegium.common.system.files import PrivateFileError, read_private
+from collegium.common.system.settings_file import render_toml
 from contracts.errors import ProtocolError
 from deploy.demo import random_llama
 from orchestrator.cli.inputs import read_json_object
@@ -17,14 +17,14 @@ from tests.support.paths import REPOSITORY
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
-from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
-from tier_local.models import model_cache
-from tier_local.models.model_files import compute_model_digest
-from tier_local.network import Network
-from tier_local.provisioning.hospital import HospitalSettings, render_settings
+from tier_local.common.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
+from tier_local.common.network import Network
+from tier_local.learning.models import model_cache
+from tier_local.learning.models.model_files import compute_model_digest
+from tier_local.learning.tasks.task import Task
+from tier_local.nvflare.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import read_policy
-from tier_local.tasks.task import Task
 
 HOSPITAL = {
     "name": "nord",

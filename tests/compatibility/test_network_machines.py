@@ -34,7 +34,7 @@ from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, until
 from tests.support.local_world import JOB_COMMAND, draft, write_records
 from tests.support.orchestrator_server import serving
-from tier_local.models.model_cache import resolve_source
+from tier_local.learning.models.model_cache import resolve_source
 
 TIMEOUT_S = 400.0
 pytestmark = pytest.mark.timeout(2400)

@@ -89,7 +89,7 @@ def test_internet_facing_users_cannot_read_secrets(deployed: Consortium) -> None
         for line in deployed.hub.file("/etc/passwd").read_text().splitlines()
     }
     users = {
-        "tier_global.superlink": "collegium-superlink",
+        "tier_global.flower.superlink": "collegium-superlink",
         "nginx: worker": "collegium-proxy",
         " serve": "collegium",
     }
@@ -171,7 +171,7 @@ def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deploye
     )
     deployed.wait_until_ready()
     assert "already running" in deployed.hub.attempt("collegium hub start")[1]
-    markers = (" serve", "collegium hub worker", "-m tier_global.superlink --port", "nginx: master")
+    markers = (" serve", "collegium hub worker", "-m tier_global.flower.superlink --port", "nginx: master")
     before = [pid for pid, line in parts(deployed).items() if any(marker in line for marker in markers)]
     assert len(before) == len(markers)
     for pid in before:

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from collegium.machine.units import COLLEGIUM_PROGRAM
+from collegium.common.machine.units import COLLEGIUM_PROGRAM
 from contracts.digests import file_digest
 from tests.deploy.machines import Machine, boot, machines, run_together
 from tests.deploy.pages import Page

@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from collegium.system.processes import MARK_VARIABLE
+from collegium.common.system.processes import MARK_VARIABLE
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 import collegium
-from collegium.machine.errors import NotFoundError
+from collegium.common.machine.errors import NotFoundError
 from contracts.api.lifecycle import Party, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.consortium import DeployedConsortium, deploy_consortium

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from collegium.system.processes import ProcessTree
+from collegium.common.system.processes import ProcessTree
 from deploy.consortium.deployed.consortium import InnerMode
 from deploy.consortium.deployed.treasury import COLLATERAL, POOL
 from deploy.consortium.layout import MIN_PHASE_S, RunLayout

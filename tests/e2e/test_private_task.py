@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from collegium.system.processes import MARK_VARIABLE, ProcessTree
+from collegium.common.system.processes import MARK_VARIABLE, ProcessTree
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import TINY
 from deploy.demo.run import DemoOptions, DemoRun

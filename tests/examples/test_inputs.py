@@ -15,8 +15,8 @@ from examples.common.datasets import split
 from examples.common.payments import COMPONENTS, load_payments
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import task_spec
-from tier_local.errors import InvalidInputError
-from tier_local.tasks.task import Task
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.tasks.task import Task
 
 
 def read(example: str, function: str, path: Path, files: dict[str, str] | str) -> Any:

@@ -19,7 +19,7 @@ from unittest import mock
 import httpx
 from fastapi.testclient import TestClient
 
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.web.errors import DatabaseUnavailableError
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import Terms

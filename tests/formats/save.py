@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import collegium
-from collegium.system.settings_file import render_toml
+from collegium.common.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.messages import Commit
 from contracts.versions import NODE_SETTINGS
@@ -30,8 +30,8 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.factory import list_database_files, open_node_database
 from tier_global.rounds.stages import Stage
 from tier_global.signer.rules import SignatureLog
-from tier_local.network import Network
-from tier_local.provisioning.hospital import render_settings
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning.hospital import render_settings
 from tier_local.site.policy import consent
 
 _SKIPPED = {

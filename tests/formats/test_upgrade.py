@@ -13,7 +13,7 @@ from deploy.hub.builtin_chain.service import ensure_chain_runs
 from orchestrator.settings import load_settings
 from tests.formats import saved_states
 from tests.formats.schemas import STATES
-from tests.integration.collegium.machine.test_backup import run
+from tests.integration.collegium.common.machine.test_backup import run
 from tests.support.backup_keys import RECIPIENT
 from tests.support.node_settings import set_settings, settings_in
 from tier_global.node.config import NodeConfig

@@ -6,9 +6,9 @@ from unittest import mock
 
 import pytest
 
-from collegium.system.sandbox import Sandbox
+from collegium.common.system.sandbox import Sandbox
 from tests.support import simulated_cuda
-from tier_local.devices import may_use_gpu
+from tier_local.common.devices import may_use_gpu
 
 if not may_use_gpu("auto"):
     simulated_cuda.enable(gpus=2)

@@ -9,9 +9,9 @@ from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_request
 from tests.support.replies import decode_success
-from tier_local import devices
-from tier_local.devices import AttnImplementation
-from tier_local.rules import Rule
+from tier_local.common import devices
+from tier_local.common.devices import AttnImplementation
+from tier_local.common.rules import Rule
 
 GPU = "cuda:0"
 

@@ -11,7 +11,7 @@ import pytest
 import torch
 from torch import Tensor
 
-from collegium.system.sandbox import Sandbox
+from collegium.common.system.sandbox import Sandbox
 from tests.support import simulated_cuda
 from tests.support.devices import make_hospital
 from tests.support.kind_data import make_table
@@ -19,12 +19,12 @@ from tests.support.one_hospital import make_task, run_request
 from tests.support.plugins import make_kind_wheel, make_wheel
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
-from tier_local.data.records import Record
-from tier_local.errors import JobFailedError, explain_gpu_error
-from tier_local.messages import is_failure
-from tier_local.plugins.store import install_plugin
-from tier_local.tasks.task import Task
-from tier_local.training.learner import Learner
+from tier_local.common.errors import JobFailedError, explain_gpu_error
+from tier_local.exchange.messages import is_failure
+from tier_local.learning.data.records import Record
+from tier_local.learning.plugins.store import install_plugin
+from tier_local.learning.tasks.task import Task
+from tier_local.learning.training.learner import Learner
 
 FATAL_X = 99
 KIND = f"""

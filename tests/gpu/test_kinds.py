@@ -17,14 +17,14 @@ from contracts.task import TaskSpec
 from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.workers import ignore
-from tier_local.evaluation.leakage_audit import LeakageAudit
-from tier_local.kinds import load_kind
-from tier_local.kinds.registry import BUILTIN_KINDS
-from tier_local.models import model_cache
+from tier_local.learning.evaluation.leakage_audit import LeakageAudit
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.registry import BUILTIN_KINDS
+from tier_local.learning.models import model_cache
+from tier_local.learning.tasks.check import load_records
+from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.training_state import CheckpointTimer, TrainingState
 from tier_local.site.settings import SiteFile
-from tier_local.tasks.check import load_records
-from tier_local.training.learner import Learner
-from tier_local.training.training_state import CheckpointTimer, TrainingState
 
 
 @dataclass(frozen=True)
@@ -201,7 +201,7 @@ def test_task_runs_from_its_draft_to_its_export(
 def test_baselines_and_personalized_models_are_trained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 3)
+    monkeypatch.setattr("tier_local.learning.evaluation.intervals.RESAMPLES", 3)
     task, rows = draft(TABLE, tmp_path), kind_data.make_table(450)
     with expect_gpu_use():
         run = collegium.simulate(

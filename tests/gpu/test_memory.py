@@ -11,9 +11,9 @@ from tests.support import simulated_cuda
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, ignore
-from tier_local.kinds import load_kind
-from tier_local.kinds.language.encoding import Example
-from tier_local.training.learner import Learner
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.training.learner import Learner
 
 GPU = torch.device("cuda:0")
 EXAMPLES = [

@@ -9,11 +9,11 @@ import pytest
 import torch
 from transformers import AutoModelForCausalLM
 
-from collegium.system.sandbox import Sandbox
+from collegium.common.system.sandbox import Sandbox
 from deploy.demo import random_llama
 from tests.support import simulated_cuda
 from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
-from tier_local.errors import explain_gpu_error
+from tier_local.common.errors import explain_gpu_error
 
 pytestmark = pytest.mark.simulated_gpu
 MIB = 1 << 20

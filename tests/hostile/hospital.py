@@ -12,7 +12,7 @@ from deploy.node.setup import ADMIN_KIT
 from tests.hostile.attempts import AttemptLog
 from tests.hostile.target import Target
 from tests.support.federation import another_kit, own_listener
-from tier_local.provisioning.kit import Kit
+from tier_local.nvflare.provisioning.kit import Kit
 
 NAME = "hostile hospital"
 _ATTACKER_SITE = "hospital-3"

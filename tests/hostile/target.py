@@ -19,9 +19,9 @@ from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
 from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
-from tier_global.cli.hub_link import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
+from tier_global.node.hub_link import sign_in
 
 TIMEOUT_S = 60.0
 HOSTILE, VICTIM = NETWORK_NAMES[-1], NETWORK_NAMES[0]

@@ -18,8 +18,8 @@ import pytest
 from rich.console import Console
 
 from collegium.client.api import Client
-from collegium.client.errors import HubError
-from collegium.system.processes import MARK_VARIABLE, ProcessTree
+from collegium.common.hub_errors import HubError
+from collegium.common.system.processes import MARK_VARIABLE, ProcessTree
 from contracts.protocol.settlement import ROUND_POINTS
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.deployed.services import BIN, common_environment, hub_environment

@@ -16,7 +16,7 @@ from tests.support.federation import SITES, Federation, provision
 from tests.support.flower_rig import until
 from tests.support.local_world import make_world, start
 from tests.support.network_hosts import NetworkHosts
-from tier_local.report import Stage
+from tier_local.common.report import Stage
 
 pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(600)]
 

@@ -21,7 +21,7 @@ from tests.support.local_policies import (
     make_tensors,
     policy_fields,
 )
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressRow, PrivacyEvent, TrainingEvent, read_rows, verify_log
 from tier_local.site.policy.schema import AllowedHours, Policy, find_refusals

@@ -14,9 +14,9 @@ import psutil
 from rich.console import Console
 
 import collegium
-from collegium.cli.exit_codes import ExitCode
-from collegium.machine.api.store import Scope
-from collegium.system.supervisor import Child, Program
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.machine.api.store import Scope
+from collegium.common.system.supervisor import Child, Program
 from collegium.task_folder import BuiltTask
 from deploy.consortium.deployed.consortium import DeployedConsortium
 from deploy.consortium.deployed.council import THRESHOLD, create_council

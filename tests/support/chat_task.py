@@ -9,11 +9,11 @@ from contracts.adapter.manifest import Manifest
 from contracts.task import TaskSpec
 from deploy.demo import random_llama
 from tests.support.task_specs import changed, task_spec
-from tier_local.data.records import Message, Record
-from tier_local.kinds.language.encoding import Encoder, Example
-from tier_local.models.language_model import load_model
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.training.adapters import create_initial_adapter
+from tier_local.learning.data.records import Message, Record
+from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.learning.training.adapters import create_initial_adapter
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from fastapi import FastAPI
 
 from collegium import __version__
-from collegium.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.common.web.audit_context import AuditAction, AuditContext, audit_as
 from contracts.api.identity import Role
 from contracts.api.lifecycle import NetworkTask
 from contracts.api.status import EgressSummary, JobProgress, NetworkStatus

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from sqlalchemy import event, inspect
 
-from collegium.database.engine import open_engine
+from collegium.common.database.engine import open_engine
 from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.migrations.migrate import migrate
 from tests.support.postgresql import PostgresqlServer

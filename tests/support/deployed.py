@@ -9,7 +9,7 @@ from deploy.consortium.consortium import Consortium
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import write_partition
 from tests.support.kind_data import Rows
-from tier_local.tasks.task import Task
+from tier_local.learning.tasks.task import Task
 
 
 def create_installed_consortium(

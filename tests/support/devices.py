@@ -4,20 +4,20 @@ from pathlib import Path
 
 import torch
 
-from collegium.system.checks import Check
+from collegium.common.system.checks import Check
 from contracts.task import TaskSpec
 from tests.support.chat_task import ChatTask
 from tests.support.local_policies import approve_if_open, policy_fields
 from tests.support.one_hospital import make_site
 from tests.support.task_specs import changed
-from tier_local.devices import AttnImplementation
-from tier_local.kinds import load_kind
-from tier_local.models.language_model import load_model
-from tier_local.provisioning.hospital import HospitalSettings, init_hospital, render_settings
-from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.common.devices import AttnImplementation
+from tier_local.hospital.doctor import hospital_checks
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.training.adapters import create_initial_adapter
+from tier_local.learning.training.learner import Learner, TrainedAdapter
+from tier_local.nvflare.provisioning.hospital import HospitalSettings, init_hospital, render_settings
 from tier_local.site.policy.defaults import build_default_policy, write_policy
-from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.learner import Learner, TrainedAdapter
 
 ADAPTERS: dict[str, dict[str, int]] = {
     "lora": {"rank": 4, "alpha": 8},

@@ -16,23 +16,23 @@ from typing import Any
 import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from collegium.system.forking import fork_server
+from collegium.common.system.forking import fork_server
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tests.support.processes import read_command_line
+from tier_local.common.report import Progress
 from tier_local.nvflare.admin_session import admin_session
-from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.provision import (
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
+from tier_local.nvflare.provisioning.kit import Kit
+from tier_local.nvflare.provisioning.provision import (
     build_admin_name,
     create_ca,
     issue_kit,
     read_ca_fingerprint,
 )
-from tier_local.report import Progress
-from tier_local.runners.participant import LOG_FILE
+from tier_local.nvflare.runners.participant import LOG_FILE
 from tier_local.site.settings import SiteFile
 
 NETWORK = "aurora"

@@ -93,7 +93,7 @@ class FlowerRig:
 
     def start_superlink(self) -> None:
         """Start or restart the SuperLink, and wait until it responds."""
-        program = (PLAIN_SUPERLINK,) if self.plain_superlink else ("-m", "tier_global.superlink")
+        program = (PLAIN_SUPERLINK,) if self.plain_superlink else ("-m", "tier_global.flower.superlink")
         self._start(
             SUPERLINK,
             [
@@ -167,7 +167,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
-            if "tier_global.supernode.daemon" in read_command_line(child)
+            if "tier_global.flower.supernode.daemon" in read_command_line(child)
         ]
 
     def message_handler_pids(self, name: str) -> list[int]:
@@ -175,7 +175,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
-            if "tier_global.supernode.message_process" in read_command_line(child)
+            if "tier_global.flower.supernode.message_process" in read_command_line(child)
         ]
 
     def submit(self, task: int, round_number: int, app_folder: Path = APP_FOLDER) -> str:
@@ -187,7 +187,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons["superlink"].pid)
-            if "tier_global.superlink" in read_command_line(child)
+            if "tier_global.flower.superlink" in read_command_line(child)
         ]
 
     def read_log(self, name: str) -> str:

@@ -21,8 +21,8 @@ import numpy as np
 from eth_utils.crypto import keccak
 from safetensors.numpy import load
 
-from collegium.client.errors import HubRejectedError
-from collegium.system.files import atomic_write
+from collegium.common.hub_errors import HubRejectedError
+from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.api.rounds import AggregateChecksResponse, RoundResponse
 from contracts.digests import ZERO_DIGEST, sha256_digest

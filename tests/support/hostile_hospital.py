@@ -44,7 +44,7 @@ from nvflare.private.fed.server.server_commands import ServerCommands
 from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
 from tier_local.nvflare.patches.message_rules import MESSAGE_RULES, STREAM, STREAM_DATA, Party, may_send
-from tier_local.provisioning.kit import Kit
+from tier_local.nvflare.provisioning.kit import Kit
 
 _FORGED = "forged"
 _SECONDS = 10.0

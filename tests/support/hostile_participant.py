@@ -50,7 +50,7 @@ from nvflare.private.scheduler_constants import ShareableHeader
 from tests.support.federation import NETWORK
 from tests.support.hostile_hospital import HostileSite, encode_as_dataclass, repeated_cookie
 from tier_local.nvflare.patches.message_rules import STREAM, STREAM_ACK
-from tier_local.provisioning.kit import Kit
+from tier_local.nvflare.provisioning.kit import Kit
 
 FORGED = "[E:forged]"
 """A log line prefix that must never appear in the server's logs."""

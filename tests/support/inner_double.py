@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 
 import numpy as np
 
-from collegium.system.checks import Check
+from collegium.common.system.checks import Check
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy

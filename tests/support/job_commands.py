@@ -5,10 +5,11 @@ from pathlib import Path
 
 import click
 
-from collegium.system.garbage_collection import reduce_full_collections
+from collegium.common.system.garbage_collection import reduce_full_collections
 from contracts.job import JobKind
 from tier_local.cli.jobs import job_command, parse_named_files
-from tier_local.network import Network
+from tier_local.common.files import read_spec
+from tier_local.common.network import Network
 from tier_local.runners import commands
 
 
@@ -29,7 +30,7 @@ def _run_job(
 ) -> None:
     candidates = parse_named_files(candidate, "--candidate")
     given = {name: value for name, value in fields.items() if value is not None}
-    job, files = commands.describe_job(kind, commands.read_spec(spec), parent, candidates, **given)
+    job, files = commands.describe_job(kind, read_spec(spec), parent, candidates, **given)
     run = commands.train if kind == "train" else commands.evaluate
     run(Network.read(network), job, files, out.resolve())
 

@@ -9,19 +9,19 @@ from unittest.mock import Mock
 from contracts.digests import sha256_digest
 from contracts.job import GrantedUse, JobKind
 from contracts.task import TaskSpec
-from tests.integration.collegium.machine import test_backup
+from tests.integration.collegium.common.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
-from tier_local.data.layout import PATIENT_COLUMNS
+from tier_local.common.files import read_spec
+from tier_local.exchange.messages import Deliver, FileReference, JobHeader, Meta, encode_request
 from tier_local.hospital.operations import Hospital
-from tier_local.messages import Deliver, FileReference, JobHeader, Meta, encode_request
-from tier_local.runners.commands import read_spec
+from tier_local.learning.data.layout import PATIENT_COLUMNS
+from tier_local.learning.tasks.task import Task
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.schema import OutsideWeights
-from tier_local.tasks.task import Task
 
 
 def run(*arguments: object, exit_code: int = 0) -> Any:

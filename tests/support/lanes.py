@@ -1,6 +1,6 @@
 """Signing of single calls, for tests that use a lane without the outbox."""
 
-from collegium.chain.transactions import SignedTransaction
+from collegium.common.chain.transactions import SignedTransaction
 from orchestrator.chain.ports import Call, ContractRevertError, TransactionLane
 
 

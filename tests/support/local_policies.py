@@ -18,9 +18,9 @@ from contracts.task.data import get_strata
 from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
-from tier_local.data.records import Record
-from tier_local.errors import PolicyRefusalError
-from tier_local.kinds.base import EncodedDataset
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.learning.data.records import Record
+from tier_local.learning.kinds.base import EncodedDataset
 from tier_local.site.permit import Permit, SitePolicy
 from tier_local.site.policy.approval import approve_task
 from tier_local.site.policy.schema import read_policy

@@ -14,8 +14,8 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
-from tier_local.models.model_cache import add
-from tier_local.tasks.task import Task
+from tier_local.learning.models.model_cache import add
+from tier_local.learning.tasks.task import Task
 
 COMMAND = (sys.executable, "-m", "tier_local")
 JOB_COMMAND = (sys.executable, "-P", str(Path(__file__).with_name("job_commands.py")))

@@ -6,7 +6,7 @@ from typing import Any
 
 import tomli_w
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 
 
 def settings_in(file: Path) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 from nvflare.fuel.utils.fobs import fobs
 
-from collegium.system import patching
+from collegium.common.system import patching
 
 
 def restore_nvflare(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from fastapi.testclient import TestClient
 
-from collegium.machine.api.app import MachineApi, create_app
-from collegium.machine.api.store import ApiStore, Scope, TokenRequest
+from collegium.common.machine.api.app import MachineApi, create_app
+from collegium.common.machine.api.store import ApiStore, Scope, TokenRequest
 
 
 def authorize(settings_file: Path, scope: Scope) -> dict[str, str]:

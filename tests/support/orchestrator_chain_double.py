@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from collegium.chain.errors import NonceUsedError
-from collegium.chain.transactions import FeeEstimate, Fees, SignedTransaction
+from collegium.common.chain.errors import NonceUsedError
+from collegium.common.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from contracts.digests import sha256_digest
 from contracts.protocol.events import CouncilChanged, Event
 from contracts.protocol.governance_actions import CreateTask, GovernanceCall

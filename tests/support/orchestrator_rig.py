@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from eth_utils.crypto import keccak
 
-from collegium.chain.safe_web3 import Account
+from collegium.common.chain.safe_web3 import Account
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import CONTRACT_VERSION

@@ -9,7 +9,7 @@ from typing import Protocol
 import uvicorn
 from fastapi import FastAPI
 
-from collegium.web.connections import Connections
+from collegium.common.web.connections import Connections
 
 DEADLINE_S = 60.0
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from collegium.chain.transactions import FeeEstimate, Fees, SignedTransaction
+from collegium.common.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from contracts.protocol.governance_actions import CreateTask
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent

@@ -41,7 +41,7 @@ def make_kind_wheel(code: str) -> bytes:
 def lock_wheel(wheel: bytes) -> bytes:
     """Lock a wheel's dependencies, from pip's index."""
     # The hub's tests use this module too, and need none of a hospital's packages.
-    from tier_local.plugins.authoring import add_lock
+    from tier_local.learning.plugins.authoring import add_lock
 
     with tempfile.TemporaryDirectory() as folder:
         return add_lock(wheel, Path(folder, "requirements.lock"))

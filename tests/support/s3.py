@@ -14,7 +14,7 @@ from typing import Any
 import botocore.session
 import httpx
 
-from collegium.system.retry import call_with_retry
+from collegium.common.system.retry import call_with_retry
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.receiving import Space

@@ -9,12 +9,12 @@ from contracts.adapter.manifest import Tensors
 from contracts.validation.statistics import NetworkValidation
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import Hospital
-from tier_local.network import Network
-from tier_local.plugins.store import install_plugin
-from tier_local.report import EvaluateReport
+from tier_local.common.network import Network
+from tier_local.common.report import EvaluateReport
+from tier_local.learning.plugins.store import install_plugin
+from tier_local.learning.tasks.task import Task
 from tier_local.runners import commands
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.tasks.task import Task
 
 TABLE = {
     "schema": "collegium.task/3",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.system.processes import ProcessTree
+from collegium.common.system.processes import ProcessTree
 from tests.support import network_hosts
 from tests.support.network_hosts import NetworkHosts
 from tests.support.workers import wait_until

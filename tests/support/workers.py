@@ -17,17 +17,17 @@ from contracts.adapter.manifest import Manifest, Tensors
 from tests.support.chat_task import ChatTask
 from tests.support.devices import ADAPTERS, make_hospital
 from tests.support.task_specs import changed
-from tier_local.kinds import load_kind
-from tier_local.kinds.language.encoding import Example
-from tier_local.models.language_model import load_model
-from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.training.adapters import create_initial_adapter
+from tier_local.learning.training.learner import Learner
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.remote_learner import RemoteLearner
 from tier_local.site.workers.settings import Strategy, WorkerSettings
-from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.learner import Learner
 
 LORA = {"method": "lora", **ADAPTERS["lora"]}
 CASES: dict[str, dict[str, Any]] = {

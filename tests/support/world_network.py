@@ -11,7 +11,7 @@ from contracts.task.parent import read_parent
 from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld
-from tier_local.network import Network, Site
+from tier_local.common.network import Network, Site
 from tier_local.runners.commands import JobResult, run_job
 from tier_local.runners.in_process import InProcessRunner
 

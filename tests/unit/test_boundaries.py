@@ -11,7 +11,12 @@ from contracts.task.tags import BUILTIN_TAGS
 from tests.support.paths import REPOSITORY
 
 PACKAGES = ("contracts", "collegium", "tier_local", "tier_global", "orchestrator", "deploy")
-KIND_PATHS = ("tier_local/kinds/", *(f"contracts/task/{name}.py" for name in ("data", "example", "tags")))
+KIND_PATHS = (
+    "tier_local/learning/kinds/",
+    "tier_local/extras/kinds/",
+    "tier_local/extras/exams/",
+    *(f"contracts/task/{name}.py" for name in ("data", "example", "tags")),
+)
 """The kinds, and the parts of them that a hub needs without PyTorch."""
 
 _CLASS = r"\b((Chat|Choices|Text|Language|Module)Data|CausalLm\w*|Module(Kind|Model)|Classifier)\b"
@@ -21,7 +26,7 @@ KIND_TEST = re.compile(
     rf"|kind\W{{0,2}} (==|!=|in|not in) [(\[{{]?{_NAME}"
     r"|\brecord_format (==|!=|in|not in) "
     r"|\b(LANGUAGE_KINDS|require_language_data)\b"
-    r"|\btier_local\.kinds\.(language|encoders|forecasting|images|tabular)\b"
+    r"|\btier_local\.(learning\.kinds\.language|extras\.kinds\.(?!script))"
 )
 INTERNAL_IMPORT = re.compile(
     r"""(?:^|["';]) *(from|import) """
@@ -53,7 +58,7 @@ def test_only_the_kinds_test_which_kind_a_task_has() -> None:
 
 
 def test_examples_templates_and_user_docs_import_only_the_public_api() -> None:
-    folders = ("examples", "docs", "tier_local/plugins/template")
+    folders = ("examples", "docs", "tier_local/learning/plugins/template")
     assert not list(find_matches(INTERNAL_IMPORT, folders, (".py", ".md", ".ipynb", ".sh", ".template")))
     assert not INTERNAL_IMPORT.search((REPOSITORY / "README.md").read_text())
 
@@ -65,8 +70,8 @@ def test_examples_templates_and_user_docs_import_only_the_public_api() -> None:
         (KIND_TEST, "case ChatData():"),
         (KIND_TEST, 'data["kind"] not in ("chat", "text")'),
         (KIND_TEST, '{% if card.kind == "forecasting" %}'),
-        (INTERNAL_IMPORT, '    "from tier_local.run import Run\\n",'),
-        (INTERNAL_IMPORT, "import collegium.chain"),
+        (INTERNAL_IMPORT, '    "from tier_local.learning.run import Run\\n",'),
+        (INTERNAL_IMPORT, "import collegium.common.chain"),
     ],
 )
 def test_pattern_finds_a_violation(pattern: re.Pattern[str], source: str) -> None:

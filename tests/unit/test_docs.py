@@ -22,8 +22,10 @@ _COMMAND = re.compile(r"(?:^ *|[`!(|;&$] *|bin/|sudo |exec |=\S+ )collegium +([^
 _FOLDERS = "|".join((*PACKAGES, "docs", "examples", "tests", "unit", "integration"))
 _PATH = re.compile(rf"(?<![\w/.:~-])(?:{_FOLDERS})/[\w./*-]+")
 _MODULE = re.compile(rf"(?:`|-m )((?:{'|'.join(PACKAGES[1:])}|tests|examples)(?:\.[\w-]+)+)")
-_NOT_IN_THE_REPOSITORY = re.compile(r"node_modules|^deploy/collegium-|^contracts\.json$|\b(NAME|ROLE)\b")
-"""Installed and generated files, Kubernetes deployments and placeholders."""
+_NOT_IN_THE_REPOSITORY = re.compile(
+    r"node_modules|^deploy/collegium-|^(contracts|deploy)\.(json|py)$|\b(NAME|ROLE)\b"
+)
+"""Installed and generated files, users' files, Kubernetes deployments and placeholders."""
 
 
 @cache

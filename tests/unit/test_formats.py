@@ -10,7 +10,12 @@ from flwr.app import ConfigRecord, RecordDict
 from pydantic import BaseModel, Field, create_model
 
 import collegium
-from collegium.system.settings_file import MIGRATIONS, InvalidSettingsError, read_settings, upgrade_settings
+from collegium.common.system.settings_file import (
+    MIGRATIONS,
+    InvalidSettingsError,
+    read_settings,
+    upgrade_settings,
+)
 from contracts import versions
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec

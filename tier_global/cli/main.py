@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import (
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import (
     CommandGroup,
     CommandResult,
     JsonOption,
@@ -15,8 +15,8 @@ from collegium.cli.output import (
     exit_with_checks,
     fail,
 )
-from collegium.machine.errors import translate_errors
-from collegium.machine.token_cli import ConfigOption
+from collegium.common.machine.errors import translate_errors
+from collegium.common.machine.token_cli import ConfigOption
 from tier_global.cli import member_commands
 from tier_global.cli.common import NodePart
 
@@ -42,8 +42,8 @@ def doctor(
 ) -> None:
     """Check everything a round needs: keys, chain, hub, clock, certificates, disk, server, hospitals."""
     with exit_on_error(translate_errors, as_json):
-        from tier_global.cli.doctor import run_service_checks
-        from tier_global.cli.settings import open_settings
+        from tier_global.daemon.doctor import run_service_checks
+        from tier_global.node.settings import open_settings
 
         checks = run_service_checks(open_settings(config), task)
     exit_with_checks(checks, as_json)
@@ -68,8 +68,8 @@ def start(
 @app.command(hidden=True)
 def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> None:
     """Run the signer, which holds the signing key and signs the node's round messages. Part of `start`."""
-    from tier_global.cli.settings import open_settings, stop_when_key_changes
     from tier_global.node.factory import open_signer
+    from tier_global.node.settings import open_settings, stop_when_key_changes
     from tier_global.signer.unix_socket import listen, serve
 
     with exit_on_error(translate_errors), suppress(KeyboardInterrupt):
@@ -86,9 +86,9 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
 @app.command(hidden=True)
 def report_status(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> None:
     """Report the status of the network's sites to the hub periodically. Part of `start`."""
-    from tier_global.cli.settings import open_settings
-    from tier_global.cli.status_reporter import report_forever
+    from tier_global.daemon.status_reporter import report_forever
     from tier_global.errors import SetupError
+    from tier_global.node.settings import open_settings
 
     try:
         settings = open_settings(config)
@@ -112,7 +112,7 @@ def bundle() -> CommandResult:
 @app.result_command("status")
 def status(config: ConfigOption = None) -> CommandResult:
     """Show the node's identity, its state on chain, its recorded replies and its failures."""
-    from tier_global.cli.settings import open_settings
+    from tier_global.node.settings import open_settings
     from tier_global.node.status import read_status
 
     node_status = read_status(open_settings(config))
@@ -140,7 +140,7 @@ def status(config: ConfigOption = None) -> CommandResult:
 
 def _prepare_service(parent_pid: int | None) -> None:
     """Start logging, and raise `KeyboardInterrupt` on SIGTERM or when the parent exits."""
-    from collegium.system.processes import die_with_parent
+    from collegium.common.system.processes import die_with_parent
     from tier_global.logs import configure_logging
 
     configure_logging()

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
-from collegium.cli.output import CommandGroup, CommandResult
-from collegium.machine.errors import ConflictError, translate_errors
-from collegium.machine.token_cli import ConfigOption
+from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
+from collegium.common.cli.output import CommandGroup, CommandResult
+from collegium.common.machine.errors import ConflictError, translate_errors
+from collegium.common.machine.token_cli import ConfigOption
 from tier_global.cli.common import OwnerKeyOption
 
 if TYPE_CHECKING:
-    from tier_global.cli.membership import Group, GroupMessage, Member
+    from tier_global.daemon.membership import Group, GroupMessage, Member
 
 app = CommandGroup(translate_errors)
 group_app = app.add_group("group", "Show this node's group; as its owner, manage members and pay.")
@@ -48,11 +48,11 @@ def _member_options(
     config: ConfigOption = None,
 ) -> Callable[[], "Member"]:
     def open_member() -> "Member":
-        from collegium.system.text_file import read_text
-        from tier_global.cli.hub_link import connect_hub
-        from tier_global.cli.membership import Member
-        from tier_global.cli.settings import open_settings
+        from collegium.common.system.text_file import read_text
+        from tier_global.daemon.membership import Member
         from tier_global.keys import read_key
+        from tier_global.node.hub_link import connect_hub
+        from tier_global.node.settings import open_settings
 
         ttl_s = parse_lifetime_s(expires_in)
         # Read the caller's files before root switches to the node's user.
@@ -74,9 +74,9 @@ def login(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Sign in with the node's key and save an operator token that is valid for one hour."""
-    from collegium.system.files import write_private
-    from tier_global.cli.hub_link import request_token
-    from tier_global.cli.settings import settings_as_owner
+    from collegium.common.system.files import write_private
+    from tier_global.node.hub_link import request_token
+    from tier_global.node.settings import settings_as_owner
 
     with settings_as_owner(config) as (settings, _):
         node, token = settings.address, request_token(settings)
@@ -106,7 +106,7 @@ def approve(
 
     --payer-key-file and --spec imply --now, as does a task that the node has signed before.
     """
-    from collegium.system.checks import all_pass, format_checks
+    from collegium.common.system.checks import all_pass, format_checks
     from tier_global.node.decisions import Decisions
     from tier_global.node.factory import build_inner_process
     from tier_global.rounds.hub_client import HttpHub
@@ -118,7 +118,7 @@ def approve(
     is_signed = member.address in member.chain.task(task).approved
     now = now or not doctor or not with_hub or spec is not None or is_signed
     if now and doctor:
-        from tier_global.cli.doctor import run_node_checks
+        from tier_global.daemon.doctor import run_node_checks
 
         typer.echo("checking whether the hospitals can run the task …", err=True)
         checks = run_node_checks(member.config, review.spec, with_hub=with_hub, rounds=review.terms.rounds)
@@ -190,11 +190,11 @@ def fetch(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Download a task's spec and latest adapter, verify them against the chain, and export it for PEFT."""
-    from collegium.http.ca_bundle import load_ssl_context
+    from collegium.common.http.ca_bundle import load_ssl_context
     from contracts.validation.results import VALIDATION_FILE
-    from tier_global.cli.hub_link import connect_hub, download_model, verify_model
-    from tier_global.cli.settings import settings_as_owner
     from tier_global.node.factory import connect_chain
+    from tier_global.node.hub_link import connect_hub, download_model, verify_model
+    from tier_global.node.settings import settings_as_owner
 
     with settings_as_owner(config) as (settings, _):
         state = connect_chain(settings).task(task)
@@ -236,8 +236,8 @@ def withdraw(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Report to the hub that consent for some records was withdrawn, and list the affected models."""
-    from tier_global.cli.settings import settings_as_owner
-    from tier_global.cli.withdrawal import format_withdrawal, report_withdrawal
+    from tier_global.node.settings import settings_as_owner
+    from tier_global.node.withdrawal import format_withdrawal, report_withdrawal
 
     with settings_as_owner(config) as (settings, _):
         withdrawal = report_withdrawal(settings, task, first_round, records)
@@ -283,9 +283,9 @@ def submit(
     task: TaskOption, payer_key_file: Annotated[Path, _PAYER], config: ConfigOption = None
 ) -> CommandResult:
     """Send the node's stored proposal, vote or attestation directly to the chain, bypassing the hub."""
-    from tier_global.cli.settings import open_settings
-    from tier_global.cli.transaction import submit_recorded_message
     from tier_global.keys import read_key
+    from tier_global.node.settings import open_settings
+    from tier_global.node.transaction import submit_recorded_message
 
     payer = read_key(payer_key_file)
     submission = submit_recorded_message(open_settings(config), task, payer)
@@ -313,9 +313,9 @@ def show_group(config: ConfigOption = None) -> CommandResult:
 
     A group consists of the nodes with the same owner.
     """
-    from tier_global.cli.membership import read_group
-    from tier_global.cli.settings import open_settings
+    from tier_global.daemon.membership import read_group
     from tier_global.node.factory import connect_chain
+    from tier_global.node.settings import open_settings
 
     settings = open_settings(config)
     group = read_group(connect_chain(settings), settings.address)
@@ -371,9 +371,9 @@ def transfer(
 def _change_group(
     kind: "type[GroupMessage]", addresses: dict[str, str], files: _OwnerFiles, expires_in: str = "1d"
 ) -> "Group":
-    from tier_global.cli.membership import Member
-    from tier_global.cli.settings import open_settings
+    from tier_global.daemon.membership import Member
     from tier_global.keys import read_key
+    from tier_global.node.settings import open_settings
 
     # These are the caller's files, so they are read before root switches to the node's user.
     owner = None if files.owner_key_file is None else read_key(files.owner_key_file)

@@ -9,28 +9,28 @@ from collections.abc import Collection
 from functools import cache
 from pathlib import Path
 
-from collegium.http.proxies import record_service_proxy
-from collegium.system.api_settings import build_api_command
-from collegium.system.forking import keep_fork_server
-from collegium.system.privileges import Account, UnsafePathError, require_delegated
-from collegium.system.processes import die_with_parent
-from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
+from collegium.common.http.proxies import record_service_proxy
+from collegium.common.system.api_settings import build_api_command
+from collegium.common.system.forking import keep_fork_server
+from collegium.common.system.privileges import Account, UnsafePathError, require_delegated
+from collegium.common.system.processes import die_with_parent
+from collegium.common.system.settings_file import CONFIG_VARIABLE, find_settings
 from tier_global.cli.common import NodePart
-from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
 from tier_global.flower.key import read_public_flower_key
-from tier_global.flower.version import require_supported_flower
-from tier_global.keys import read_key
-from tier_global.node.config import NodeConfig
-from tier_global.node.factory import connect_chain, open_node_database, read_deployment
-from tier_global.node.round_folder import delete_settled_rounds
-from tier_global.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
-from tier_global.supernode.supervisor import (
+from tier_global.flower.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
+from tier_global.flower.supernode.supervisor import (
     build_supernode_commands,
     require_free_port,
     single_instance_lock,
     supervise_node,
 )
+from tier_global.flower.version import require_supported_flower
+from tier_global.keys import read_key
+from tier_global.node.config import NodeConfig
+from tier_global.node.factory import connect_chain, open_node_database, read_deployment
+from tier_global.node.round_folder import delete_settled_rounds
+from tier_global.node.settings import open_settings, settings_as_owner
 
 _SERVER = "the network's server"
 _SERVER_COMMAND = (sys.executable, "-P", "-m", "tier_local", "serve")

@@ -3,9 +3,9 @@
 import logging
 from pathlib import Path
 
-from collegium.client.errors import HubError
-from collegium.system.clock import Clock
-from collegium.system.retry import Backoff
+from collegium.common.hub_errors import HubError
+from collegium.common.system.clock import Clock
+from collegium.common.system.retry import Backoff
 from contracts.api.lineage import hash_aggregate_inputs
 from contracts.api.rounds import ProposalResponse, RoundResponse
 from contracts.digests import ZERO_DIGEST

@@ -18,9 +18,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.clock import Clock
-from collegium.system.retry import Backoff
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.clock import Clock
+from collegium.common.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain

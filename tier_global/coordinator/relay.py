@@ -7,9 +7,9 @@ then. Submission is idempotent, so a reply that does not appear on chain is subm
 import logging
 from dataclasses import dataclass
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.clock import Clock
-from collegium.system.retry import Backoff
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.clock import Clock
+from collegium.common.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.absence import AbsenceReason

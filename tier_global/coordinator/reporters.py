@@ -6,9 +6,9 @@ Reporting never fails a round: a rejected report is retried, or dropped when the
 import logging
 from collections.abc import Callable
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.clock import Clock
-from collegium.system.retry import Backoff
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.clock import Clock
+from collegium.common.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.clock import Clock
-from collegium.system.files import atomic_write
-from collegium.system.retry import Backoff
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system.clock import Clock
+from collegium.common.system.files import atomic_write
+from collegium.common.system.retry import Backoff
 from contracts.protocol.messages import Domain
 from contracts.protocol.signatures import personal_digest
 from tier_global.coordinator.mailbox import Delivery, Mailbox

@@ -1,1 +1,1 @@
-"""Flower helpers shared by hub and nodes: app bundle, SuperNode key, wire format, version check."""
+"""Everything that depends on Flower: the SuperLink, the SuperNode, their messages and the patches."""

@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from tier_global.errors import SetupError
 from tier_global.keys import require_private
 

@@ -1,6 +1,6 @@
-"""The Flower version that ``tier_global.flower_patches`` was written for."""
+"""The Flower version that ``tier_global.flower.patches`` was written for."""
 
-from collegium.system.patching import require_version
+from collegium.common.system.patching import require_version
 from tier_global.errors import SetupError
 
 SUPPORTED_FLOWER_VERSION = "1.41.0"

@@ -6,10 +6,14 @@ from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, TypeAdapter, ValidationError, model_validator
 
-from collegium.http.proxies import ProxyUrl
-from collegium.notifications.notices import DEFAULT_NOTIFY_AFTER_MINUTES, NotifyAfterMinutes, NotifyUrls
-from collegium.system.api_settings import ApiSettings
-from collegium.system.settings_file import InvalidSettingsError, read_settings
+from collegium.common.http.proxies import ProxyUrl
+from collegium.common.notifications.notices import (
+    DEFAULT_NOTIFY_AFTER_MINUTES,
+    NotifyAfterMinutes,
+    NotifyUrls,
+)
+from collegium.common.system.api_settings import ApiSettings
+from collegium.common.system.settings_file import InvalidSettingsError, read_settings
 from contracts.api.base import Name
 from contracts.digests import Digest, sha256_digest
 from contracts.protocol.invite import HttpUrl

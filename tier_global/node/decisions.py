@@ -12,8 +12,8 @@ from typing import Literal
 
 from pydantic import BaseModel, ValidationError
 
-from collegium.machine.commands import DECISIONS_FOLDER
-from collegium.system.files import atomic_write
+from collegium.common.machine.commands import DECISIONS_FOLDER
+from collegium.common.system.files import atomic_write
 
 Status = Literal["approved", "refused", "done"]
 """`done`: nothing is left to sign or count: the node has done that, or has adopted a refusal from the hub."""

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from collegium.chain.endpoint import Endpoint
-from collegium.http.client import Transport
-from collegium.system.clock import Clock
-from collegium.system.text_file import read_text
+from collegium.common.chain.endpoint import Endpoint
+from collegium.common.http.client import Transport
+from collegium.common.system.clock import Clock
+from collegium.common.system.text_file import read_text
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import SetupError

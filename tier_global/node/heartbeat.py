@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import atomic_write, locked_folder, read_untrusted_file
+from collegium.common.system.files import atomic_write, locked_folder, read_untrusted_file
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE, SiteHeartbeat
 
 HEARTBEAT_FOLDER = "sites"

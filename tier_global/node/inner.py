@@ -16,7 +16,7 @@ from typing import Annotated, Protocol, TypeVar, runtime_checkable
 
 from pydantic import BaseModel, ConfigDict, Field, with_config
 
-from collegium.system.checks import Check
+from collegium.common.system.checks import Check
 from contracts.adapter.manifest import Buffer
 from contracts.api.lifecycle import NetworkReports, Offer
 from contracts.api.statistics import DatasetStatistics

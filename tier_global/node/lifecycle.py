@@ -7,7 +7,7 @@ from typing import Self
 
 from pydantic import BaseModel
 
-from collegium.system.files import atomic_write, read_untrusted_file
+from collegium.common.system.files import atomic_write, read_untrusted_file
 from contracts.api.lifecycle import (
     EXPECTED_CAUSES,
     MAX_WAITS,

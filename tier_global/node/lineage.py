@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from collegium.client.errors import HubError
+from collegium.common.hub_errors import HubError
 from contracts.api.lineage import hash_aggregate_inputs
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidAdapterError

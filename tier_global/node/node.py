@@ -20,8 +20,8 @@ from secrets import token_bytes
 from typing import Any
 
 import collegium
-from collegium.client.errors import HubError
-from collegium.system.clock import Clock
+from collegium.common.hub_errors import HubError
+from collegium.common.system.clock import Clock
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.job import CANCEL_FILE, PARENT, Job, JobFiles, JobKind

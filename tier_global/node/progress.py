@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pydantic import BaseModel, NonNegativeInt, ValidationError
 
-from collegium.system.files import read_untrusted_file
+from collegium.common.system.files import read_untrusted_file
 from contracts.api.status import MAX_JOBS, JobProgress
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from collegium.system.clock import Clock
-from collegium.system.files import try_lock
+from collegium.common.system.clock import Clock
+from collegium.common.system.files import try_lock
 from contracts.traffic import Traffic
 from tier_global.errors import NodeRefusalError, TierGlobalError
 from tier_global.rounds.chain_view import JsonRpcChainView

@@ -23,7 +23,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
-from collegium.system.processes import die_with_parent
+from collegium.common.system.processes import die_with_parent
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError
 
 PING_TIMEOUT_S = 5.0

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from collegium.chain.client import Rpc
-from collegium.chain.endpoint import Endpoint
-from collegium.chain.errors import ChainError, ContractRevertError, RpcUnavailableError
-from collegium.chain.logs import iter_log_ranges, parse_position
-from collegium.chain.values import parse_bytes, parse_object, parse_quantity
-from collegium.system.files import atomic_write
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.endpoint import Endpoint
+from collegium.common.chain.errors import ChainError, ContractRevertError, RpcUnavailableError
+from collegium.common.chain.logs import iter_log_ranges, parse_position
+from collegium.common.chain.values import parse_bytes, parse_object, parse_quantity
+from collegium.common.system.files import atomic_write
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Approved, InvalidLogError
@@ -78,7 +78,7 @@ class JsonRpcChainView:
         checkpoint: ChainCheckpoint | None = None,
     ) -> None:
         # Imported late: web3 is slow to import, and several of a node's processes never read the chain.
-        from collegium.chain.bindings import ContractReader
+        from collegium.common.chain.bindings import ContractReader
 
         self.rpc = Rpc(endpoint, deployment.chain_id, retry_timeout_s=retry_timeout_s)
         self.deployment = deployment
@@ -107,7 +107,7 @@ class JsonRpcChainView:
             NodeRefusalError: The node has never approved the task.
             ChainUnavailableError: The logs cannot be read.
         """
-        from collegium.chain.bindings import LogDecoder, encode_topics
+        from collegium.common.chain.bindings import LogDecoder, encode_topics
 
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with self._reading():

@@ -2,8 +2,8 @@
 
 import logging
 
-from collegium.system.clock import Clock
-from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
+from collegium.common.system.clock import Clock
+from collegium.common.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView
 from tier_global.errors import NodeRefusalError

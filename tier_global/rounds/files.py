@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from collegium.client.errors import HubRejectedError
-from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, partial_path
+from collegium.common.hub_errors import HubRejectedError
+from collegium.common.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, partial_path
 from contracts.adapter.adapter_file import write_tensors
 from contracts.adapter.manifest import Manifest, NamedTensor, Tensors
 from contracts.digests import file_digest, sha256_digest

@@ -11,9 +11,9 @@ from pydantic import BaseModel, ConfigDict
 
 from collegium.client import artifacts
 from collegium.client.api import Client
-from collegium.client.errors import HubError, HubRejectedError
 from collegium.client.session import Session, parse_response
-from collegium.http.deadline import deadline
+from collegium.common.http.deadline import deadline
+from collegium.common.hub_errors import HubError, HubRejectedError
 from contracts.api.enrolment import EnrolmentResponse
 from contracts.api.nodes import SignatureCheckResponse
 from contracts.api.rounds import AggregateChecksResponse, GrantResponse, RoundResponse

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from collegium.system.clock import Clock
+from collegium.common.system.clock import Clock
 from contracts.digests import format_digest
 from contracts.protocol.messages import Attestation, Commit, Domain, Proposal
 from contracts.protocol.phase import Phase

@@ -17,7 +17,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
-from collegium.system.retry import call_with_retry
+from collegium.common.system.retry import call_with_retry
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address, RoundNumber, TaskNumber

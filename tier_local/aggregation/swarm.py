@@ -17,14 +17,14 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from contracts.adapter.manifest import Buffer
 from contracts.buffers import split_buffer
 from contracts.task import TaskSpec
-from tier_local.errors import PolicyRefusalError
-from tier_local.files import mmap_chunks
-from tier_local.messages import (
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.files import mmap_chunks
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import (
     Aggregate,
     Train,
 )
 from tier_local.privacy.keys import SessionKey, SignedKey
-from tier_local.rules import Rule
 
 COUNT_BYTES = 8
 """An update starts with the sender's number of records."""

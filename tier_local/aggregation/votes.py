@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.task import TaskSpec
-from tier_local.training.scoring import StratumSums
+from tier_local.learning.training.scoring import StratumSums
 
 
 def compute_vote_scales(records: Sequence[int]) -> list[float]:

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import CommandError
-from tier_local.errors import InnerRoundError, is_out_of_memory
-from tier_local.files import USER_CACHE
-from tier_local.rules import REDUCE_MEMORY_HINT
+from collegium.common.cli.output import CommandError
+from tier_local.common.errors import InnerRoundError, is_out_of_memory
+from tier_local.common.files import USER_CACHE
+from tier_local.common.rules import REDUCE_MEMORY_HINT
 
 TaskArgument = Annotated[Path, typer.Argument(help="A draft, such as task.toml, or a built task.json.")]
 DataArgument = Annotated[

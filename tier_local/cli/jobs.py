@@ -15,12 +15,13 @@ from typing import Annotated, ParamSpec
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import exit_on_error, fail, progress_bars
-from collegium.machine.errors import translate_errors
-from collegium.system.privileges import UnsafePathError, become_owner, require_root_only
-from collegium.system.processes import die_with_parent
-from tier_local.errors import InnerRoundError, InvalidInputError, as_invalid_input
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import exit_on_error, fail, progress_bars
+from collegium.common.machine.errors import translate_errors
+from collegium.common.system.privileges import UnsafePathError, become_owner, require_root_only
+from collegium.common.system.processes import die_with_parent
+from tier_local.common.errors import InnerRoundError, InvalidInputError, as_invalid_input
+from tier_local.common.files import read_spec
 
 DEFAULT_JOB_SECONDS = 3600.0
 """Time limit of a job for which no deadline is given."""
@@ -76,14 +77,14 @@ def validate_adapter(
     timeout_s: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
     """Validate any model that fits an approved task, and write validation.json. Nothing goes to the hub."""
-    from collegium.system.files import atomic_write
+    from collegium.common.system.files import atomic_write
     from contracts.validation.results import VALIDATION_FILE, Validation
-    from tier_local.network import Network
+    from tier_local.common.network import Network
     from tier_local.runners import commands
 
     with as_invalid_input(UnsafePathError):
         require_root_only(adapter)
-    hospitals, task = Network.read(network), commands.read_spec(spec)
+    hospitals, task = Network.read(network), read_spec(spec)
     with _show_progress(out):
         report = commands.validate_adapter(hospitals, task, adapter, out.resolve(), timeout_s)
     validation = Validation.combine({hospitals.name: report})
@@ -111,8 +112,8 @@ def flock(
     timeout_s: Annotated[float, typer.Option(min=1, help="Time limit of a call.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
     """Serve FLock's model protocol, so that a FLock client sees this network as one participant."""
-    from tier_local.flock.participant import Participant
-    from tier_local.flock.server import serve_calls
+    from tier_local.extras.flock.participant import Participant
+    from tier_local.extras.flock.server import serve_calls
 
     sign = 1 if score is FlockScore.LOSS else -1
     serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_s), port)
@@ -121,9 +122,9 @@ def flock(
 @job_command
 def network_policy(network: NetworkOption, out: OutOption) -> None:
     """Write network-policy.json, which lists the digest of each hospital's policy."""
-    from collegium.system.files import atomic_write
-    from tier_local.files import make_output_folder
-    from tier_local.network import Network
+    from collegium.common.system.files import atomic_write
+    from tier_local.common.files import make_output_folder
+    from tier_local.common.network import Network
     from tier_local.site.policy.network_policy import build_network_policy
 
     policy = build_network_policy(Network.read(network))
@@ -137,8 +138,8 @@ def serve(
     exit_with_parent: ExitWithParentOption = None,
 ) -> None:
     """Run only the network's NVFlare server. `collegium node start` includes it."""
-    from tier_local.provisioning.kit import Kit
-    from tier_local.runners import participant
+    from tier_local.nvflare.provisioning.kit import Kit
+    from tier_local.nvflare.runners import participant
 
     with exit_on_error(translate_errors):
         become_owner(kit)
@@ -185,7 +186,7 @@ def _stop(signal_number: int, _frame: FrameType | None) -> None:
 @contextmanager
 def _show_progress(out_folder: Path) -> Iterator[None]:
     """Poll the job's progress file and draw it as bars, if stderr is a terminal."""
-    from tier_local.report import PROGRESS_FILE, Progress
+    from tier_local.common.report import PROGRESS_FILE, Progress
 
     if not sys.stderr.isatty():
         yield

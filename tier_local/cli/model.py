@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult
+from collegium.common.cli.output import CommandGroup, CommandResult
 from tier_local.cli.common import CacheOption, translate_local_errors
-from tier_local.errors import InvalidInputError
-from tier_local.files import DEFAULT_CACHE
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import DEFAULT_CACHE
 
 model_app = CommandGroup(translate_local_errors, name="model", help="Manage the local cache of base models.")
 
@@ -24,7 +24,7 @@ def add(
     ] = None,
 ) -> CommandResult:
     """Add a base model to the cache and print the digest by which tasks refer to it."""
-    from tier_local.models import model_cache as models
+    from tier_local.learning.models import model_cache as models
 
     model = models.parse_model_name(source, model_cache)
     if (model.kind == "folder") != (path is not None):
@@ -39,7 +39,7 @@ def add(
 @model_app.result_command("list")
 def list_models(model_cache: CacheOption = DEFAULT_CACHE) -> CommandResult:
     """List the cached base models."""
-    from tier_local.models.model_cache import read_known_sources
+    from tier_local.learning.models.model_cache import read_known_sources
 
     known = read_known_sources(model_cache)
     lines = [f"{source} {digest}" for source, digest in sorted(known.items())]

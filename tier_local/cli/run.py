@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from pydantic_core import to_json
 
-from collegium.cli.output import CommandGroup, CommandResult, exit_on_error, print_status
-from collegium.system.files import atomic_writer
+from collegium.common.cli.output import CommandGroup, CommandResult, exit_on_error, print_status
+from collegium.common.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
 from tier_local.cli.common import (
     CacheOption,
@@ -21,11 +21,11 @@ from tier_local.cli.common import (
     MappingOption,
     translate_local_errors,
 )
-from tier_local.errors import InvalidInputError
-from tier_local.files import DEFAULT_CACHE
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import DEFAULT_CACHE
 
 if TYPE_CHECKING:
-    from tier_local.run import Run
+    from tier_local.learning.run import Run
 
 evaluate_app = CommandGroup(translate_local_errors)
 predict_app = CommandGroup(translate_local_errors)
@@ -91,7 +91,7 @@ def evaluate(
 ) -> CommandResult:
     """Compare a run's models on test records, with 95% confidence intervals that resample patients."""
     from tier_local.cli.jobs import parse_named_files
-    from tier_local.data.layout import parse_assignments
+    from tier_local.learning.data.layout import parse_assignments
 
     if plot is None:
         plot = run / "evaluation.png" if os.access(run, os.W_OK) else None
@@ -129,8 +129,8 @@ def predict(
     threads: ThreadsOption = None,
 ) -> CommandResult:
     """Apply a trained model to new records, and write one CSV row for each."""
-    from tier_local.data.cells import format_csv
-    from tier_local.data.layout import parse_assignments
+    from tier_local.learning.data.cells import format_csv
+    from tier_local.learning.data.layout import parse_assignments
 
     if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
         raise InvalidInputError(f"--out {out}: name a new file in a writable folder")
@@ -207,7 +207,7 @@ def merge(
     model_cache: CacheOption = DEFAULT_CACHE,
 ) -> CommandResult:
     """Merge any PEFT adapter into its base model in float32, and check that the outputs stay the same."""
-    from tier_local.training.merging import merge_adapter
+    from tier_local.learning.training.merging import merge_adapter
 
     print_status(f"merging {adapter}")
     merge_adapter(adapter, out, model_cache, model)
@@ -216,7 +216,7 @@ def merge(
 
 def _load_run(folder: Path, model_cache: Path, threads: int | None) -> "Run":
     """Open a run, and set this process up for its model."""
-    from tier_local.run import Run
+    from tier_local.learning.run import Run
     from tier_local.site.policy.resources import limit_to_free_memory
 
     run = Run.load(folder, model_cache)

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, print_status
+from collegium.common.cli.output import CommandGroup, CommandResult, print_status
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from tier_local.cli.common import (
     CacheOption,
@@ -19,8 +19,8 @@ from tier_local.cli.common import (
     TaskArgument,
     translate_local_errors,
 )
-from tier_local.errors import InvalidInputError
-from tier_local.files import DEFAULT_CACHE
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import DEFAULT_CACHE
 
 draft_app, check_app = CommandGroup(translate_local_errors), CommandGroup(translate_local_errors)
 
@@ -118,9 +118,9 @@ def draft(
 
     Prints every value that it copied from the data, because every network can read them.
     """
-    from tier_local.data.cells import parse_cell
-    from tier_local.data.layout import parse_assignments
-    from tier_local.tasks import drafting
+    from tier_local.learning.data.cells import parse_cell
+    from tier_local.learning.data.layout import parse_assignments
+    from tier_local.learning.tasks import drafting
 
     if out.suffix != ".toml" or out.exists():
         raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
@@ -197,12 +197,12 @@ def check(
 
     No real record is printed unless you request one with --show.
     """
-    from tier_local.data.identifiers import load_detector
-    from tier_local.data.layout import parse_assignments
-    from tier_local.data.records import HELDOUT_FILE, TEST_FILE
-    from tier_local.tasks.check import preview_record, write_split
-    from tier_local.tasks.check_report import format_check_report
-    from tier_local.tasks.task import Task
+    from tier_local.learning.data.identifiers import load_detector
+    from tier_local.learning.data.layout import parse_assignments
+    from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE
+    from tier_local.learning.tasks.check import preview_record, write_split
+    from tier_local.learning.tasks.check_report import format_check_report
+    from tier_local.learning.tasks.task import Task
 
     if out is not None and os.path.exists(out / TEST_FILE) and not os.path.exists(out / HELDOUT_FILE):
         raise InvalidInputError(f"--out would replace your {out / TEST_FILE}; choose another folder")

@@ -20,11 +20,11 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.responses import FileResponse
 from pydantic import BaseModel, ConfigDict, Field, StrictBool
 
-from collegium.cli.output import CommandError, bad_input
-from collegium.machine.api.app import DoctorReport, Health, MachineApi
-from collegium.machine.api.jobs import Operation, ProgressCallback
-from collegium.machine.api.notifications import NotifySettings
-from collegium.machine.api.routing import (
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.machine.api.app import DoctorReport, Health, MachineApi
+from collegium.common.machine.api.jobs import Operation, ProgressCallback
+from collegium.common.machine.api.notifications import NotifySettings
+from collegium.common.machine.api.routing import (
     FILE_BODY,
     FILE_RESPONSE,
     OPTIONAL_FILE_BODY,
@@ -36,15 +36,15 @@ from collegium.machine.api.routing import (
     create_routers,
     require_scope,
 )
-from collegium.machine.api.store import Job, Scope, Token
-from collegium.machine.errors import NotFoundError, translate_errors
-from collegium.system.api_settings import ApiSettings
-from collegium.system.checks import MIN_FREE_BYTES, all_pass
-from collegium.system.sandbox import Sandbox
-from collegium.web.body_limits import BODY_TIMEOUT_S
-from collegium.web.errors import RequestTimeoutError, TooLargeError
-from collegium.web.pagination import PagingDep
-from collegium.web.preconditions import ExpectedVersions, entity_tag
+from collegium.common.machine.api.store import Job, Scope, Token
+from collegium.common.machine.errors import NotFoundError, translate_errors
+from collegium.common.system.api_settings import ApiSettings
+from collegium.common.system.checks import MIN_FREE_BYTES, all_pass
+from collegium.common.system.sandbox import Sandbox
+from collegium.common.web.body_limits import BODY_TIMEOUT_S
+from collegium.common.web.errors import RequestTimeoutError, TooLargeError
+from collegium.common.web.pagination import PagingDep
+from collegium.common.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, StrictInteger
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import Digest
@@ -52,10 +52,7 @@ from contracts.job import GrantedUse
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
-from tier_local.data.mapping import SiteMapping
-from tier_local.data.records import InvalidRecordError, parse_record
-from tier_local.evaluation.results import Evaluation
-from tier_local.files import mmap_file
+from tier_local.common.files import mmap_file
 from tier_local.hospital import console
 from tier_local.hospital.datasets import Registration, Waiver
 from tier_local.hospital.news import list_task_news
@@ -72,12 +69,15 @@ from tier_local.hospital.operations import (
 )
 from tier_local.hospital.pause import pause_site, resume_site
 from tier_local.hospital.tasks import TaskSummary
-from tier_local.plugins.environment import list_pip_paths
-from tier_local.plugins.review import PluginReview, review_plugin
-from tier_local.plugins.store import parse_wheel, read_wheel
-from tier_local.provisioning import hospital as provisioning
-from tier_local.provisioning.invites import HospitalInvite
-from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.learning.data.mapping import SiteMapping
+from tier_local.learning.data.records import InvalidRecordError, parse_record
+from tier_local.learning.evaluation.results import Evaluation
+from tier_local.learning.plugins.environment import list_pip_paths
+from tier_local.learning.plugins.review import PluginReview, review_plugin
+from tier_local.learning.plugins.store import parse_wheel, read_wheel
+from tier_local.nvflare.provisioning import hospital as provisioning
+from tier_local.nvflare.provisioning.invites import HospitalInvite
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.policy.approval import MAX_DAYS
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport

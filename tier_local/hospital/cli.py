@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO
 import click
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import (
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
@@ -25,16 +25,16 @@ from collegium.cli.output import (
     exit_with_checks,
     print_status,
 )
-from collegium.machine.errors import translate_errors
-from collegium.machine.maintenance_cli import InitOptions, build_maintenance_app
-from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
-from tier_local.files import DEFAULT_CACHE, USER_CACHE
+from collegium.common.machine.errors import translate_errors
+from collegium.common.machine.maintenance_cli import InitOptions, build_maintenance_app
+from collegium.common.machine.token_cli import ConfigOption, audit_command, build_token_app
+from tier_local.common.files import DEFAULT_CACHE, USER_CACHE
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
     from tier_local.hospital.operations import Hospital, Withdrawal
-    from tier_local.provisioning.hospital import HospitalSettings
-    from tier_local.provisioning.invites import HospitalInvite
+    from tier_local.nvflare.provisioning.hospital import HospitalSettings
+    from tier_local.nvflare.provisioning.invites import HospitalInvite
 
 app = CommandGroup(translate_errors, help="Set up, check and run a hospital's site.")
 app.add_typer(build_token_app("hospital"), name="token")
@@ -51,8 +51,8 @@ DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task 
 
 def _open_settings_file(config: ConfigOption = None) -> Path:
     """Switch from root to the site's user for good, and return the path of the settings."""
-    from collegium.system.privileges import become_owner
-    from collegium.system.settings_file import find_settings
+    from collegium.common.system.privileges import become_owner
+    from collegium.common.system.settings_file import find_settings
 
     become_owner(file := find_settings("hospital", config))
     return file
@@ -101,22 +101,22 @@ def init(
     shared: Annotated[InitOptions, InitOptions],
 ) -> CommandResult:
     """Set up a site: hospital.toml, a policy, a key and its certificate. Existing files are kept."""
-    from collegium.http.proxies import apply_proxy_settings
-    from collegium.machine.api.store import ApiStore
-    from collegium.machine.commands import (
+    from collegium.common.http.proxies import apply_proxy_settings
+    from collegium.common.machine.api.store import ApiStore
+    from collegium.common.machine.commands import (
         grant_read_access,
         make_folder,
         option_or_prompt,
         owner_name,
         run_as_owner,
     )
-    from collegium.machine.installation import Installation
-    from collegium.system.privileges import find_owner
-    from tier_local.data.records import RECORD_FILES
-    from tier_local.data.rejected import REJECTED_FILE
+    from collegium.common.machine.installation import Installation
+    from collegium.common.system.privileges import find_owner
     from tier_local.hospital.units import render_hospital_units
-    from tier_local.models.model_cache import add_by_name
-    from tier_local.provisioning import hospital as hospitals
+    from tier_local.learning.data.records import RECORD_FILES
+    from tier_local.learning.data.rejected import REJECTED_FILE
+    from tier_local.learning.models.model_cache import add_by_name
+    from tier_local.nvflare.provisioning import hospital as hospitals
 
     installation = Installation("hospital", shared)
     home, file = installation.home, installation.file
@@ -201,8 +201,8 @@ def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: J
 @app.command("test-notify")
 def send_test_notification(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
-    from collegium.http.proxies import apply_proxy_settings
-    from collegium.notifications.destinations import send_test
+    from collegium.common.http.proxies import apply_proxy_settings
+    from collegium.common.notifications.destinations import send_test
 
     with exit_on_error(translate_errors, as_json):
         settings = open_hospital(config).settings
@@ -217,7 +217,7 @@ def start(
     parent: Annotated[int | None, typer.Option(hidden=True, help="Exit when this process exits.")] = None,
 ) -> None:
     """Run the site and its REST API until stopped."""
-    from collegium.system.processes import die_with_parent
+    from collegium.common.system.processes import die_with_parent
     from tier_local.hospital.service import run_site, supervise_services
 
     with exit_on_error(translate_errors):
@@ -316,7 +316,7 @@ def approve(
     again replaces its approval. A task without differential privacy first needs `collegium hospital waive`.
     A base model needs --accept-weights, as does an initial adapter that differs from the recomputed one.
     """
-    from tier_local.files import mmap_copy
+    from tier_local.common.files import mmap_copy
     from tier_local.site.policy.description import summarize_grant
     from tier_local.site.weights import is_own_start
 
@@ -366,7 +366,7 @@ def _register_new_dataset(
     hospital: "Hospital", spec: "TaskSpec", name: str, source: BinaryIO
 ) -> CommandResult:
     from tier_local.hospital.datasets import Registration
-    from tier_local.tasks.check_report import format_check_report
+    from tier_local.learning.tasks.check_report import format_check_report
 
     try:
         with translate_errors(), hospital.stage_file(source, Path(source.name).name) as copy:
@@ -504,9 +504,9 @@ def dataset(
     With --dataset and without --spec, the task is the only one that is approved for that data set, or else
     the one that its records were registered for.
     """
-    from tier_local.data.mapping import SiteMapping
     from tier_local.hospital.datasets import Registration
-    from tier_local.tasks.check_report import format_check_report
+    from tier_local.learning.data.mapping import SiteMapping
+    from tier_local.learning.tasks.check_report import format_check_report
 
     if not register and (one_row_per_person or revoke_others or refresh):
         raise bad_input("--one-row-per-person, --refresh and --revoke-others need --register")
@@ -590,9 +590,8 @@ def personalize(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Fine-tune a task's final model on your records, and compare it with training alone. Nothing is sent."""
-    from tier_local.files import mmap_copy
-    from tier_local.report import ADAPTER_FILE, SPEC_FILE
-    from tier_local.runners.commands import read_spec
+    from tier_local.common.files import mmap_copy, read_spec
+    from tier_local.common.report import ADAPTER_FILE, SPEC_FILE
 
     shared: memoryview | None = None
     if model.startswith("0x") and "/" not in model:
@@ -623,8 +622,8 @@ def recalibrate(
     ] = DEFAULT_CACHE,
 ) -> CommandResult:
     """Fit a model's risks to your own patients, for `predict`, `evaluate` and `export`. Nothing is sent."""
-    from tier_local.data.layout import parse_assignments
-    from tier_local.run import Run
+    from tier_local.learning.data.layout import parse_assignments
+    from tier_local.learning.run import Run
 
     columns = parse_assignments(column, "--column")
     fitted = Run.load(run, model_cache).recalibrate(data, columns=columns, mapping=mapping, adapter=adapter)
@@ -647,7 +646,7 @@ def renew(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Create a new key, and have the network certify it for 360 days. That revokes the old key."""
-    from tier_local.provisioning.hospital import redeem_invite
+    from tier_local.nvflare.provisioning.hospital import redeem_invite
 
     # Read the caller's file before root switches to the site's user.
     invited, file = _read_invite(invite), _open_settings_file(config)
@@ -681,8 +680,8 @@ def withdraw(
     config: ConfigOption = None,
 ) -> CommandResult:
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
-    from collegium.system.text_file import read_text
-    from tier_local.data.records import read_records_by_line
+    from collegium.common.system.text_file import read_text
+    from tier_local.learning.data.records import read_records_by_line
 
     # Read the caller's file before root switches to the site's user.
     named = [] if records is None else list(read_records_by_line(records).values())
@@ -714,8 +713,8 @@ def approve_plugin(
 ) -> CommandResult:
     """Show what a plugin contains and, if you agree, install it into an environment of its own."""
     from contracts.digests import is_digest
-    from tier_local.plugins.review import review_plugin
-    from tier_local.plugins.store import parse_wheel, read_wheel
+    from tier_local.learning.plugins.review import review_plugin
+    from tier_local.learning.plugins.store import parse_wheel, read_wheel
     from tier_local.site.offers import get_plugin_file
 
     # Read the caller's file before root switches to the site's user.
@@ -776,7 +775,7 @@ def _confirm(action: str, option: str) -> None:
 
 
 def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
-    from tier_local.messages import JOB_KIND_LABELS
+    from tier_local.exchange.messages import JOB_KIND_LABELS
 
     outcome = (
         "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
@@ -819,12 +818,12 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
 
 def read_spec_option(spec_file: Path | None, config: Path | None = None) -> "TaskSpec | None":
     """Read the caller's task file, or an offered task by digest. Call this before root switches users."""
-    from collegium.machine.commands import run_as_owner
-    from collegium.system.settings_file import find_settings
+    from collegium.common.machine.commands import run_as_owner
+    from collegium.common.system.settings_file import find_settings
     from contracts.digests import is_digest
     from contracts.task import TaskSpec
+    from tier_local.common.files import read_spec
     from tier_local.hospital.operations import Hospital
-    from tier_local.runners.commands import read_spec
 
     if spec_file is None or not is_digest(digest := str(spec_file)):
         return None if spec_file is None else read_spec(spec_file)
@@ -859,7 +858,7 @@ def _parse_digest(text: str) -> str:
 
 
 def _restart_hint(hospital: "HospitalSettings") -> str:
-    from tier_local.runners.sandbox_profiles import has_dedicated_folder
+    from tier_local.nvflare.runners.sandbox_profiles import has_dedicated_folder
 
     if has_dedicated_folder(hospital.site_file()):
         return ""
@@ -869,9 +868,9 @@ def _restart_hint(hospital: "HospitalSettings") -> str:
 
 
 def _read_invite(file: Path) -> "HospitalInvite":
-    from collegium.system.privileges import require_root_only
-    from collegium.system.text_file import read_text
-    from tier_local.provisioning.invites import HospitalInvite
+    from collegium.common.system.privileges import require_root_only
+    from collegium.common.system.text_file import read_text
+    from tier_local.nvflare.provisioning.invites import HospitalInvite
 
     # A path from a prompt lacks the check that options get.
     require_root_only(file)

@@ -5,8 +5,8 @@ from pathlib import Path
 from fastapi import APIRouter, Response
 from fastapi.responses import HTMLResponse
 
-from collegium.web.assets import MEDIA_TYPES, list_assets
-from collegium.web.errors import NotFoundError
+from collegium.common.web.assets import MEDIA_TYPES, list_assets
+from collegium.common.web.errors import NotFoundError
 
 _FOLDER = Path(__file__).with_name("static")
 _POLICY = (

@@ -17,9 +17,9 @@ from contracts.job import GrantedUse
 from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind
-from tier_local.data.mapping import ColumnMapping
-from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.learning.data.mapping import ColumnMapping
+from tier_local.learning.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.site.policy.budgets import Workload, round_down_count
 from tier_local.site.policy.schema import Policy
 
@@ -140,7 +140,7 @@ def _find_contradictions(data: Data, records: Iterable[Record], provenance: Prov
     if not names or _has_own_encoding(data):
         return []
     # Imported late, because it loads PyArrow.
-    from tier_local.data.dictionary_check import DictionaryCheck
+    from tier_local.learning.data.dictionary_check import DictionaryCheck
 
     # Whoever wrote the files may have confirmed unusual values, and has no other way to do so.
     check = DictionaryCheck(data, dict.fromkeys(names, ColumnMapping(confirmed=provenance is None)))
@@ -156,7 +156,7 @@ def _find_contradictions(data: Data, records: Iterable[Record], provenance: Prov
 
 def _has_own_encoding(data: Data) -> bool:
     """Return whether the kind's options decide how cells are stored, as a window does for pixels."""
-    from tier_local.data.image_scale import IMAGE_KINDS
+    from tier_local.learning.data.image_scale import IMAGE_KINDS
 
     return data.kind in IMAGE_KINDS or not is_builtin_kind(data.kind)
 

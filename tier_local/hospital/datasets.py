@@ -12,12 +12,12 @@ from pathlib import Path
 
 from pydantic import BaseModel
 
-from collegium.cli.output import bad_input
-from collegium.machine.errors import ConflictError
-from collegium.system.files import locked_folder
+from collegium.common.cli.output import bad_input
+from collegium.common.machine.errors import ConflictError
+from collegium.common.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
-from tier_local.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
+from tier_local.learning.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy

@@ -5,16 +5,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from collegium.cli.output import print_status
-from collegium.machine.backup_archive import open_backup
-from collegium.machine.commands import run_as_owner
-from collegium.system.text_file import read_text
+from collegium.common.cli.output import print_status
+from collegium.common.machine.backup_archive import open_backup
+from collegium.common.machine.commands import run_as_owner
+from collegium.common.system.text_file import read_text
 from contracts.digests import ZERO_DIGEST
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
-from tier_local.provisioning.hospital import HospitalSettings, init_hospital
-from tier_local.provisioning.kit import CONFIG_FOLDERS
-from tier_local.runners.participant import upgrade_kit
+from tier_local.nvflare.provisioning.hospital import HospitalSettings, init_hospital
+from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS
+from tier_local.nvflare.runners.participant import upgrade_kit
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.site.policy.defaults import convert_old_policy

@@ -1,6 +1,6 @@
 """What a hospital's staff are told about each task, by notification and in metrics."""
 
-from collegium.notifications.notices import TaskNews
+from collegium.common.notifications.notices import TaskNews
 from contracts.api.lifecycle import Wait, WaitCause
 from tier_local.hospital.operations import Hospital
 from tier_local.site.final_models import find_arrival_unix_s

@@ -16,31 +16,20 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 import collegium
-from collegium.cli.output import CommandError, bad_input
-from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
-from collegium.machine.errors import ConflictError, NotFoundError
-from collegium.system.checks import Check
-from collegium.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.http.proxies import adopt_service_proxy, apply_proxy_settings
+from collegium.common.machine.errors import ConflictError, NotFoundError
+from collegium.common.system.checks import Check
+from collegium.common.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import digest_chunks, sha256_digest
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
-from tier_local.data.mapping import NO_MAPPING, SiteMapping
-from tier_local.data.records import (
-    HELDOUT_FILE,
-    RECORD_FILES,
-    TRAINING_FILE,
-    Record,
-    hash_record_files,
-    hash_record_lines,
-    is_plain_patient_id,
-)
-from tier_local.data.rejected import REJECTED_FILE
-from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError
-from tier_local.evaluation.results import COMPARISON_FILE, Evaluation
-from tier_local.files import mmap_chunks
+from tier_local.common.errors import InvalidInputError, PluginError, PolicyRefusalError
+from tier_local.common.files import mmap_chunks
+from tier_local.common.report import Progress
 from tier_local.hospital.dataset_fit import (
     DatasetCheck,
     DatasetSize,
@@ -51,15 +40,26 @@ from tier_local.hospital.dataset_fit import (
     measure_retained_share,
 )
 from tier_local.hospital.datasets import DatasetProtection, Registration
+from tier_local.hospital.doctor import hospital_checks
 from tier_local.hospital.tasks import TaskSummary, TaskView
-from tier_local.plugins import store as plugins
-from tier_local.provisioning import hospital as provisioning
-from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
-from tier_local.provisioning.kit import Kit
-from tier_local.report import Progress
-from tier_local.runners.hospital_checks import hospital_checks
-from tier_local.runners.participant import get_running_pid, has_changed_since_start
-from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
+from tier_local.learning.data.records import (
+    HELDOUT_FILE,
+    RECORD_FILES,
+    TRAINING_FILE,
+    Record,
+    hash_record_files,
+    hash_record_lines,
+    is_plain_patient_id,
+)
+from tier_local.learning.data.rejected import REJECTED_FILE
+from tier_local.learning.evaluation.results import COMPARISON_FILE, Evaluation
+from tier_local.learning.plugins import store as plugins
+from tier_local.nvflare.provisioning import hospital as provisioning
+from tier_local.nvflare.provisioning.connection import CONNECTION_FILE, ConnectionState
+from tier_local.nvflare.provisioning.kit import Kit
+from tier_local.nvflare.runners.participant import get_running_pid, has_changed_since_start
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.final_models import iter_final_model
@@ -92,8 +92,8 @@ from tier_local.site.records import InventoryPermit
 from tier_local.site.settings import SITE_LOG_FILE, SiteFile
 
 if TYPE_CHECKING:
-    from tier_local.evaluation.leakage_audit import LeakageAudit
-    from tier_local.tasks.check import CheckResult
+    from tier_local.learning.evaluation.leakage_audit import LeakageAudit
+    from tier_local.learning.tasks.check import CheckResult
 
 EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
@@ -564,7 +564,7 @@ class Hospital:
 
         It waits for the site's GPU, and holds it for as long as the result exists.
         """
-        from tier_local.evaluation.leakage_audit import LeakageAudit
+        from tier_local.learning.evaluation.leakage_audit import LeakageAudit
 
         self._require_plugin(spec)
         policy, site = self.read_policy(), self.settings.site_file()
@@ -627,7 +627,7 @@ class Hospital:
                 message = f"the site's jobs can read {path}, which would hold the results; change {self.file}"
                 raise ConflictError(message, "results_exposed")
         # Imported late, because it loads PyTorch.
-        from tier_local.personalization import FinishedTask, personalize
+        from tier_local.hospital.personalization import FinishedTask, personalize
 
         rounds = rounds or approval.count_planned_rounds(spec)
         return personalize(site, FinishedTask(spec, shared, rounds), folder, _throttle(progress))
@@ -648,7 +648,7 @@ class Hospital:
         self, digest: str, adapter: str, file: Path, mapping: SiteMapping, progress: Callable[[str], None]
     ) -> Mapping[str, Any]:
         """Fit the risks of one of the hospital's own models to a file with outcomes, for later exports."""
-        from tier_local.run import Run
+        from tier_local.learning.run import Run
 
         run = Run.load(self.find_results(digest), self.settings.model_cache)
         self._require_plugin(run.spec)
@@ -665,7 +665,7 @@ class Hospital:
         self, digest: str, adapter: str, progress: Callable[[str], None], *, merged: bool
     ) -> None:
         """Export one of the hospital's own models to `EXPORT_FILE` among the task's results."""
-        from tier_local.run import Run
+        from tier_local.learning.run import Run
 
         run = Run.load(self.find_results(digest), self.settings.model_cache)
         self._require_plugin(run.spec)
@@ -744,10 +744,10 @@ class Hospital:
             mapping: The hospital's own names, units and spellings.
         """
         # Imported late, because they load PyArrow and Transformers.
-        from tier_local.data.layout import parse_assignments
-        from tier_local.kinds import load_kind
-        from tier_local.models import model_cache
-        from tier_local.tasks.check import check_data
+        from tier_local.learning.data.layout import parse_assignments
+        from tier_local.learning.kinds import load_kind
+        from tier_local.learning.models import model_cache
+        from tier_local.learning.tasks.check import check_data
 
         if register:
             self.require_registrable(spec, register)
@@ -865,8 +865,8 @@ class Hospital:
         )
 
     def _register(self, spec: TaskSpec, checked: "CheckResult", choices: Registration) -> Mapping[str, Any]:
-        from tier_local.data.identifier_columns import require_known_patients
-        from tier_local.tasks.check import split_lines, write_lines
+        from tier_local.learning.data.identifier_columns import require_known_patients
+        from tier_local.learning.tasks.check import split_lines, write_lines
 
         dataset = self.get_protection(self.choose_dataset(spec, choices.dataset))
         if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:

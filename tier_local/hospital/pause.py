@@ -4,11 +4,11 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from collegium.cli.output import CommandError
-from collegium.system.files import sync_folder
-from tier_local.errors import InvalidInputError
-from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.provisioning.kit import SITE_FILES_FOLDER
+from collegium.common.cli.output import CommandError
+from collegium.common.system.files import sync_folder
+from tier_local.common.errors import InvalidInputError
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
+from tier_local.nvflare.provisioning.kit import SITE_FILES_FOLDER
 from tier_local.site.policy.schema import KILL_SWITCH_FILE
 from tier_local.site.settings import SiteFile
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError, CommandGroup, CommandResult
-from collegium.machine.errors import translate_errors
-from collegium.system.privileges import become_owner
-from tier_local.errors import PolicyRefusalError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError, CommandGroup, CommandResult
+from collegium.common.machine.errors import translate_errors
+from collegium.common.system.privileges import become_owner
+from tier_local.common.errors import PolicyRefusalError
 from tier_local.hospital.cli import read_spec_option
 
 if TYPE_CHECKING:

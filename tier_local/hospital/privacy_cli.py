@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, bad_input, print_status
-from collegium.machine.errors import translate_errors
-from collegium.machine.token_cli import ConfigOption, audit_command
-from tier_local.files import DEFAULT_CACHE, USER_CACHE
+from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, print_status
+from collegium.common.machine.errors import translate_errors
+from collegium.common.machine.token_cli import ConfigOption, audit_command
+from tier_local.common.files import DEFAULT_CACHE, USER_CACHE
 from tier_local.hospital.cli import HospitalDep, SpecOption, open_hospital, read_spec_option
 
 if TYPE_CHECKING:
@@ -47,10 +47,10 @@ def audit(
     The attacks are membership inference and the extraction of planted secrets. Nothing is sent, and no
     privacy budget is spent. The result is evidence, not a guarantee.
     """
-    from tier_local.data.records import TRAINING_FILE, read_records
-    from tier_local.evaluation.leakage_audit import LeakageAudit, render_report, summarize_report
-    from tier_local.files import mmap_copy
-    from tier_local.report import ADAPTER_FILE
+    from tier_local.common.files import mmap_copy
+    from tier_local.common.report import ADAPTER_FILE
+    from tier_local.learning.data.records import TRAINING_FILE, read_records
+    from tier_local.learning.evaluation.leakage_audit import LeakageAudit, render_report, summarize_report
 
     spec = read_spec_option(spec_file, config)
     if initial_adapter is None and spec_file is not None and spec_file.with_name(ADAPTER_FILE).exists():

@@ -3,15 +3,15 @@
 import os
 import time
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import print_status
-from collegium.http.proxies import apply_proxy_settings, record_service_proxy
-from collegium.machine.units import COLLEGIUM_PROGRAM
-from collegium.system.api_settings import build_api_command
-from collegium.system.supervisor import Program, RestartPolicy, supervise
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import print_status
+from collegium.common.http.proxies import apply_proxy_settings, record_service_proxy
+from collegium.common.machine.units import COLLEGIUM_PROGRAM
+from collegium.common.system.api_settings import build_api_command
+from collegium.common.system.supervisor import Program, RestartPolicy, supervise
 from tier_local.hospital.operations import Hospital
-from tier_local.provisioning.hospital import NO_CERTIFICATE_MESSAGE, prepare_kit
-from tier_local.runners.participant import LOG_FILE, serve
+from tier_local.nvflare.provisioning.hospital import NO_CERTIFICATE_MESSAGE, prepare_kit
+from tier_local.nvflare.runners.participant import LOG_FILE, serve
 
 _CERTIFICATE_POLL_S = 1.0
 

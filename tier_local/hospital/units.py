@@ -2,15 +2,15 @@
 
 from pathlib import Path
 
-from collegium.machine.units import (
+from collegium.common.machine.units import (
     hide_paths,
     render_paths_directive,
     render_unit,
     want_units,
 )
-from collegium.system.api_settings import API_FOLDER
-from tier_local.devices import count_gpus, requires_gpu
-from tier_local.provisioning.hospital import RESULTS_FOLDER, HospitalSettings
+from collegium.common.system.api_settings import API_FOLDER
+from tier_local.common.devices import count_gpus, requires_gpu
+from tier_local.nvflare.provisioning.hospital import RESULTS_FOLDER, HospitalSettings
 
 _GPU_DIRECTIVES = (
     "# After a boot, CUDA creates its device files through a setuid program, which this service may not use.",

@@ -3,7 +3,7 @@
 Importing this package checks NVFlare's version, so every process does that before it uses NVFlare.
 """
 
-from collegium.system.patching import require_version
+from collegium.common.system.patching import require_version
 
 SUPPORTED_NVFLARE_VERSION = "2.9.0"
 """Must equal the pins in `pyproject.toml` and `constraints.txt`."""

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from importlib import import_module
 from typing import Any
 
-from tier_local.errors import InvalidInputError, JobFailedError, ServerUnavailableError
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.common.errors import InvalidInputError, JobFailedError, ServerUnavailableError
+from tier_local.nvflare.provisioning.kit import Kit, Role
 
 CONNECT_SECONDS = 10.0
 _COMMAND_SECONDS = 30.0

@@ -21,9 +21,11 @@ from nvflare.app_common.workflows.model_controller import ModelController
 
 from contracts.errors import ProtocolError
 from contracts.job import Job
-from tier_local.errors import InnerRoundError, ServerUnavailableError
-from tier_local.files import mmap_file
-from tier_local.messages import (
+from tier_local.common.errors import InnerRoundError, ServerUnavailableError
+from tier_local.common.files import mmap_file
+from tier_local.common.network import Roster
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import (
     DryRun,
     Evaluate,
     Failure,
@@ -38,11 +40,9 @@ from tier_local.messages import (
     decode_reply,
     encode_request,
 )
-from tier_local.network import Roster
 from tier_local.nvflare.dispatcher_rpc import connect_dispatcher
 from tier_local.nvflare.file_transfer import CellTransport
-from tier_local.provisioning.job_folder import EVALUATE_TASK, TRAIN_TASK
-from tier_local.rules import Rule
+from tier_local.nvflare.provisioning.job_folder import EVALUATE_TASK, TRAIN_TASK
 from tier_local.server.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob
 from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
 from tier_local.server.participants import Delivery

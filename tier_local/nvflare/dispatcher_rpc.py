@@ -6,7 +6,7 @@ call which method; no site may call any.
 Why: NVFlare's public way to reach a running job, `do_app_command`, carries only JSON and holds the server's
 global lock until the job replies. That rules out both adapter files and long polling.
 
-Tests: `tests/integration/tier_local/runners/test_production.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 import time
@@ -30,8 +30,8 @@ from nvflare.fuel.f3.message import Message
 from pydantic import TypeAdapter, ValidationError, validate_call
 from pydantic_core import to_jsonable_python
 
-from tier_local.errors import InnerRoundError, JobFailedError, ServerUnavailableError
-from tier_local.network import MAX_SILENCE_S
+from tier_local.common.errors import InnerRoundError, JobFailedError, ServerUnavailableError
+from tier_local.common.network import MAX_SILENCE_S
 from tier_local.nvflare.patches.message_rules import DISPATCHER_CHANNEL, MESSAGE_RULES
 from tier_local.server.dispatcher import LONG_POLL_S, Dispatcher
 from tier_local.server.offer_board import get_board

@@ -3,7 +3,7 @@
 NVFlare's own TCP driver connects without a proxy or a timeout, and listens as `listener` describes. These
 keep its scheme `stcp`: NVFlare has a fixed list of the schemes that imply TLS, and a new one is not in it.
 
-Tests: `tests/integration/tier_local/runners/test_connections.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_connections.py`.
 """
 
 import logging
@@ -18,22 +18,22 @@ from nvflare.fuel.f3.drivers.driver_params import DriverParams
 from nvflare.fuel.f3.drivers.socket_conn import SocketConnection
 from nvflare.fuel.f3.drivers.tcp_driver import TcpDriver
 
-from collegium.system.patching import patch
-from tier_local.files import atomic_write_unsynced
+from collegium.common.system.patching import patch
+from tier_local.common.files import atomic_write_unsynced
 from tier_local.nvflare.listener import ConcurrentHandshakeServer, QueuedConnection, serve_connection
 from tier_local.nvflare.member_listener import MemberListener
 from tier_local.nvflare.patches.drivers import skip_driver_search
 from tier_local.nvflare.patches.heartbeats import close_when_silent
 from tier_local.nvflare.patches.loopback import keep_to_loopback
-from tier_local.provisioning.connection import (
+from tier_local.nvflare.provisioning.connection import (
     CONNECTION_FILE,
     ClientGreeting,
     ConnectionFailedError,
     ConnectionState,
     connect_to_server,
 )
-from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.members import MEMBERS_VARIABLE
+from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.members import MEMBERS_VARIABLE
 from tier_local.server.offer_board import get_board
 
 Purpose = Literal["main", "job"]

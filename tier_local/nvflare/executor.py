@@ -10,9 +10,9 @@ from nvflare.apis.executor import Executor
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
-from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.common.errors import InvalidInputError, JobFailedError
+from tier_local.common.report import Progress, Stage
 from tier_local.nvflare.file_transfer import CellTransport
-from tier_local.report import Progress, Stage
 from tier_local.site import handlers
 from tier_local.site.cache import SiteCache
 from tier_local.site.failures import strip_error_details

@@ -7,7 +7,7 @@ three-second sleep at exit, and a site imports torch while it connects. On the s
 torch and collects garbage more often, to keep memory small.
 
 Tests: `tests/unit/tier_local/nvflare/test_server_memory.py` and
-`tests/integration/tier_local/runners/test_production.py`.
+`tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 import os
@@ -19,13 +19,13 @@ from importlib import import_module
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 from nvflare.fuel.utils import waiter_utils
 
-from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
-from collegium.system.patching import patch
-from tier_local.errors import InnerRoundError
+from collegium.common.system.garbage_collection import reduce_full_collections, restore_full_collections
+from collegium.common.system.patching import patch
+from tier_local.common.errors import InnerRoundError
 from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.main_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.nvflare.patches.filtered_cell import apply_patches
-from tier_local.provisioning.kit import Role
+from tier_local.nvflare.provisioning.kit import Role
 from tier_local.site.policy.resources import hide_gpus
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import load_site_file
@@ -79,7 +79,7 @@ def _preload_learner(site: str) -> None:
 
 
 def _load_learner() -> None:
-    import_module("tier_local.training.learner")
+    import_module("tier_local.learning.training.learner")
     restore_full_collections()
 
 

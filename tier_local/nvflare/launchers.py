@@ -22,8 +22,8 @@ from nvflare.app_common.job_launcher.client_process_launcher import ClientProces
 from nvflare.app_common.job_launcher.server_process_launcher import ServerProcessJobLauncher
 from nvflare.utils.process_utils import ProcessAdapter
 
-from collegium.system.forking import popen
-from collegium.system.patching import patch
+from collegium.common.system.forking import popen
+from collegium.common.system.patching import patch
 
 MAX_JOBS = 8
 """Concurrent jobs per site. An honest server schedules four, and finished ones linger briefly."""

@@ -22,7 +22,7 @@ from nvflare.fuel.f3.drivers.socket_conn import SocketConnection
 from nvflare.fuel.f3.drivers.tcp_driver import TcpStreamServer
 from nvflare.fuel.hci.security import get_certificate_common_name
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 from tier_local.nvflare.patches.heartbeats import shut_down
 
 HANDSHAKE_SECONDS = 10.0

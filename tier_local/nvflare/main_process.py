@@ -4,7 +4,7 @@ Replaces: running NVFlare's `server_train` or `client_train` module directly. It
 
 Why: the patches must be applied before NVFlare creates its first cell.
 
-Tests: `tests/integration/tier_local/runners/test_production.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 import argparse
@@ -15,12 +15,12 @@ from pathlib import Path
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 
-from collegium.system.forking import keep_fork_server
+from collegium.common.system.forking import keep_fork_server
 from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.launchers import launch_jobs_as_forks
 from tier_local.nvflare.patches.filtered_cell import apply_patches
-from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.offer_channel import follow_offers
+from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.offer_channel import follow_offers
 from tier_local.site.settings import SiteFile
 
 

@@ -3,7 +3,7 @@
 NVFlare accepts every certificate from the CA until it expires, also that of a removed hospital or a
 stolen key. It also lists a site as connected for ten minutes after its last message.
 
-Tests: `tests/integration/tier_local/runners/test_connections.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_connections.py`.
 """
 
 import logging
@@ -14,14 +14,14 @@ from typing import Any
 
 from cryptography.x509 import Certificate, load_der_x509_certificate
 
-from tier_local.errors import InvalidInputError
+from tier_local.common.errors import InvalidInputError
 from tier_local.nvflare.listener import ConcurrentHandshakeServer
 from tier_local.nvflare.patches.heartbeats import close_when_silent, shut_down
-from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
-from tier_local.provisioning.invites import INVITE_NAME_PREFIX, InviteRelay
-from tier_local.provisioning.kit import NODE_NAME_MARKER, get_subject, hash_public_key
-from tier_local.provisioning.members import read_members
-from tier_local.provisioning.offer_channel import serve_node, serve_site
+from tier_local.nvflare.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
+from tier_local.nvflare.provisioning.invites import INVITE_NAME_PREFIX, InviteRelay
+from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, get_subject, hash_public_key
+from tier_local.nvflare.provisioning.members import read_members
+from tier_local.nvflare.provisioning.offer_channel import serve_node, serve_site
 from tier_local.server.offer_board import OfferBoard
 
 _CHECK_INTERVAL_S = 1.0

@@ -8,7 +8,7 @@ required site or server was restarted runs forever. Here such a job fails prompt
 resubmitted. NVFlare also waits ten minutes for a silent site, and forever for one that has logged in anew.
 
 Tests: `tests/unit/tier_local/nvflare/test_scheduler.py` and
-`tests/integration/tier_local/runners/test_production.py`.
+`tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 import contextlib
@@ -31,8 +31,8 @@ from nvflare.private.defs import JobFailureMsgKey
 from nvflare.private.fed.utils.fed_utils import extract_participants
 from nvflare.private.scheduler_constants import ShareableHeader
 
-from collegium.system.patching import patch
-from tier_local.network import MAX_SILENCE_S
+from collegium.common.system.patching import patch
+from tier_local.common.network import MAX_SILENCE_S
 from tier_local.nvflare.patches.job_start import tolerate_missing_sites
 
 _CHECK_INTERVAL_S = 5.0

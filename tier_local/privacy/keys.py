@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from pydantic import BaseModel, ConfigDict, Field
 
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 
 Hex = Annotated[str, Field(pattern=r"^([0-9a-f]{2})+$", max_length=4096)]
 Hex32 = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]

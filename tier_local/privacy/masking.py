@@ -17,9 +17,9 @@ import numpy as np
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms
 from numpy.typing import NDArray
 
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.privacy.keys import Identity, SessionKey, SignedKey
-from tier_local.rules import Rule
 
 VALUE_BYTES = 4
 

@@ -1,1 +1,1 @@
-"""Runners for inner jobs (`simulator`, `production`), NVFlare processes and health checks."""
+"""Running an inner job, on this machine or on a deployed NVFlare server."""

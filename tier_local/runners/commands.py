@@ -12,31 +12,29 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.system.files import atomic_write
-from contracts.adapter.manifest import Buffer, Tensors
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.system.files import atomic_write
+from contracts.adapter.manifest import Buffer
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import file_digest, sha256_digest
-from contracts.errors import ProtocolError
 from contracts.job import Job, JobFiles, JobKind
 from contracts.sanitize import describe_validation_error
-from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.task.parent import extract_adapter
+from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe
 from contracts.validation.statistics import NetworkValidation
-from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError, check_deadline
-from tier_local.files import make_output_folder, mmap_copy, read_user_text
-from tier_local.models import model_cache as models
-from tier_local.network import Network
-from tier_local.report import ADAPTER_FILE, EvaluateReport, RoundReport, TrainReport
-from tier_local.rules import Rule
+from tier_local.common.errors import InvalidInputError, JobFailedError, SiteRefusalError, check_deadline
+from tier_local.common.files import make_output_folder, mmap_copy
+from tier_local.common.network import Network
+from tier_local.common.report import ADAPTER_FILE, EvaluateReport, RoundReport, TrainReport
+from tier_local.common.rules import Rule
+from tier_local.extras.tracking import log_round_metrics
+from tier_local.learning.models import model_cache as models
+from tier_local.learning.training.saved_adapter import SavedAdapter, load_for_task, map_adapter
+from tier_local.nvflare.runners.production import run_deployed
 from tier_local.runners.in_process import InProcessRunner
-from tier_local.runners.production import run_deployed
-from tier_local.runners.tracking import log_round_metrics
 from tier_local.server.outcome import Outcome
 from tier_local.site.policy.network_policy import pin_approved_policies
-from tier_local.training.saved_adapter import SavedAdapter, load_for_task
 
 Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]
 """Runs a job, given its inputs by digest and its output folder; returns the outcome and any trained adapter.
@@ -228,7 +226,7 @@ def _read_inputs(job: Job, files: JobFiles, folder: Path) -> dict[str, Buffer]:
     """Return copies of a job's files, by digest. Only the sites can validate the proposals."""
     inputs: dict[str, Buffer] = {digest: mmap_copy(files[digest], folder) for digest in job.proposal_digests}
     for name, digest in job.adapters.items():
-        inputs[digest], _ = _read_adapter(job.spec, files[digest], name, folder)
+        inputs[digest], _ = map_adapter(job.spec, files[digest], name, folder)
         if sha256_digest(inputs[digest]) != digest:
             raise InvalidInputError(f"adapter {name} ({files[digest]}): its digest is not {digest}")
     return inputs
@@ -285,48 +283,9 @@ def run_job(
     return JobResult(outcome=outcome, adapter=adapter, seconds=time.monotonic() - started)
 
 
-def read_spec(path: Path) -> TaskSpec:
-    """Read a complete task spec from a JSON file.
-
-    Raises:
-        InvalidInputError: The file is unreadable or invalid.
-    """
-    try:
-        return TaskSpec.parse(read_user_text(path, "the task spec", MAX_SPEC_BYTES).encode())
-    except ProtocolError as error:
-        raise InvalidInputError(f"task spec {path}: {error}") from error
-
-
-def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
-    """Load an adapter's float32 tensors from a file, checking their names and shapes against the task.
-
-    Optimizer momentum, which a parent's file may also hold, is left out.
-
-    Args:
-        spec: The task whose manifest the file must match.
-        path: The safetensors file.
-        name: Names the adapter in error messages.
-
-    Raises:
-        InvalidInputError: The file is unreadable or does not match the manifest.
-    """
-    return _read_adapter(spec, path, name, None)[1]
-
-
 def _write_for_task(spec: TaskSpec, path: Path, spare_file: Path) -> Path:
     """Return a user's adapter as a file of the task: its own, to keep its digest, or else `spare_file`."""
     if (saved := SavedAdapter.read(path, spec)).is_native_to(spec):
         return saved.file
     atomic_write(spare_file, spec.manifest.encode(load_for_task(saved, spec)))
     return spare_file
-
-
-def _read_adapter(spec: TaskSpec, path: Path, name: str, folder: Path | None) -> tuple[Buffer, Tensors]:
-    """Return a memory-mapped copy of an adapter's file in `folder`, and its validated tensors."""
-    try:
-        data = mmap_copy(path, folder)
-        return data, extract_adapter(spec, data)
-    except OSError as error:
-        raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error
-    except ProtocolError as error:
-        raise InvalidInputError(f"adapter {name} ({path}): {error}") from error

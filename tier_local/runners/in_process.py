@@ -19,9 +19,11 @@ from contracts.errors import ProtocolError
 from contracts.job import Job, JobKind
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.traffic import Traffic
-from tier_local.errors import DeadlineExceededError, InnerRoundError, check_deadline
-from tier_local.files import mmap_copy
-from tier_local.messages import (
+from tier_local.common.errors import DeadlineExceededError, InnerRoundError, check_deadline
+from tier_local.common.files import mmap_copy
+from tier_local.common.network import Network, Site
+from tier_local.common.report import PROGRESS_FILE, Progress, Stage
+from tier_local.exchange.messages import (
     Failure,
     FileReference,
     Meta,
@@ -32,8 +34,6 @@ from tier_local.messages import (
     decode_reply,
     encode_request,
 )
-from tier_local.network import Network, Site
-from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
 from tier_local.server.participants import Delivery
 from tier_local.server.replies import ReplyReader

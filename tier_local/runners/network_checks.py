@@ -5,16 +5,16 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from collegium.system.checks import Check, all_pass, failed, note, ok
+from collegium.common.system.checks import Check, all_pass, failed, note, ok
 from contracts.job import Job
 from contracts.task import TaskSpec
-from tier_local.errors import InnerRoundError
-from tier_local.messages import JOB_KIND_LABELS
-from tier_local.network import Network
-from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
-from tier_local.provisioning.offer_channel import query_decisions
-from tier_local.rules import Rule
+from tier_local.common.errors import InnerRoundError
+from tier_local.common.network import Network
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import JOB_KIND_LABELS
+from tier_local.nvflare.provisioning.kit import Kit
+from tier_local.nvflare.provisioning.kit_checks import check_certificate, check_server, probe_server
+from tier_local.nvflare.provisioning.offer_channel import query_decisions
 from tier_local.runners.commands import run_job
 from tier_local.server.outcome import DryRunFailure
 

@@ -20,13 +20,13 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from collegium.system import forking
-from collegium.system.garbage_collection import reduce_full_collections
-from collegium.system.processes import die_with_parent, kill_group
-from tier_local.devices import count_gpus
-from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
-from tier_local.report import Progress
-from tier_local.runners.environment import SITE_ENVIRONMENT
+from collegium.common.system import forking
+from collegium.common.system.garbage_collection import reduce_full_collections
+from collegium.common.system.processes import die_with_parent, kill_group
+from tier_local.common.devices import count_gpus
+from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
+from tier_local.common.report import Progress
+from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.in_process import Cancelled, SiteCall, SiteResponse
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.resources import VISIBLE_GPUS, measure_free_bytes
@@ -72,7 +72,7 @@ def preload_workers(threads: int) -> AbstractContextManager[None]:
     if count_gpus() or count_cores() < 2 * threads:
         return nullcontext()
     environment = _build_environment({"OMP_NUM_THREADS": str(threads)})
-    return forking.fork_server([__name__, "tier_local.training.learner"], environment)
+    return forking.fork_server([__name__, "tier_local.learning.training.learner"], environment)
 
 
 class SitePool:

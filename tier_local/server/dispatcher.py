@@ -22,12 +22,12 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, StringConstraints, ValidationError
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from contracts.api.status import SiteHeartbeat
 from contracts.job import Job
-from tier_local.errors import JobFailedError
-from tier_local.files import list_newest_first
-from tier_local.network import Roster
+from tier_local.common.errors import JobFailedError
+from tier_local.common.files import list_newest_first
+from tier_local.common.network import Roster
 from tier_local.server.offer_board import OfferBoard
 from tier_local.server.outcome import RESULT_FILE, Outcome
 

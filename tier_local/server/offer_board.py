@@ -1,7 +1,7 @@
 """The server's list of the tasks that its node offers, and of each hospital's part in them.
 
 Node and sites send their whole state again and again, so a restart loses nothing for long.
-`tier_local.provisioning.offer_channel` carries the calls. This module does not import NVFlare.
+`tier_local.nvflare.provisioning.offer_channel` carries the calls. This module does not import NVFlare.
 """
 
 import math
@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from contracts.api.lifecycle import (
     MAX_SITES,
     HospitalReports,

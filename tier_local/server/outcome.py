@@ -4,23 +4,23 @@ from typing import Self
 
 from pydantic import BaseModel
 
-from collegium.cli.exit_codes import ExitCode
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
 from contracts.job import JobKind
 from contracts.traffic import Traffic
 from contracts.validation.statistics import NetworkValidation
-from tier_local.devices import DeviceType
-from tier_local.errors import (
+from tier_local.common.devices import DeviceType
+from tier_local.common.errors import (
     InnerRoundError,
     JobFailedError,
     SiteRefusalError,
 )
-from tier_local.messages import Failure, Reply
-from tier_local.network import SiteName
-from tier_local.report import ExclusionReason
-from tier_local.rules import Rule
+from tier_local.common.network import SiteName
+from tier_local.common.report import ExclusionReason
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import Failure, Reply
 
 RESULT_FILE = "adapter.safetensors"
 

@@ -6,18 +6,23 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
-from collegium.cli.exit_codes import ExitCode
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
 from contracts.buffers import split_buffer
 from contracts.errors import ProtocolError
 from contracts.traffic import TrafficMeter
-from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError, SiteRefusalError
-from tier_local.messages import Failure, Precheck, Reply, Request
-from tier_local.network import Roster
-from tier_local.report import ExclusionReason
-from tier_local.rules import Rule
+from tier_local.common.errors import (
+    PROCESS_KILLED_MESSAGE,
+    InvalidInputError,
+    JobFailedError,
+    SiteRefusalError,
+)
+from tier_local.common.network import Roster
+from tier_local.common.report import ExclusionReason
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import Failure, Precheck, Reply, Request
+from tier_local.exchange.transfers import FileTransport, publish_chunks
 from tier_local.server.replies import ReplyReader
-from tier_local.transfers import FileTransport, publish_chunks
 
 T = TypeVar("T")
 

@@ -17,15 +17,15 @@ from contracts.task.communication import compresses_inner_rounds
 from contracts.task.training import StepRange
 from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import select_aggregator
-from tier_local.compression import DeltaEncoder, require_delta_format
-from tier_local.files import mmap_chunks
-from tier_local.messages import Aggregate, Precheck, Train, TrainingMetrics
+from tier_local.common.files import mmap_chunks
+from tier_local.exchange.compression import DeltaEncoder, require_delta_format
+from tier_local.exchange.messages import Aggregate, Precheck, Train, TrainingMetrics
+from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.privacy.keys import SignedKey
 from tier_local.server.optimizer import ServerAdamW
 from tier_local.server.participants import Delivery, Participants
 from tier_local.server.replies import ReplyReader
 from tier_local.server.sums import Summation, WeightedTerms, select_summation
-from tier_local.training.schedule import compute_learning_rates
 
 
 @dataclass(frozen=True)

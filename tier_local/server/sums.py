@@ -14,9 +14,9 @@ from contracts.task.training import MIN_MASKING_SITES
 from tier_local.aggregation import masked_sums
 from tier_local.aggregation.fedavg import compute_site_weights
 from tier_local.aggregation.votes import restore_record_count
-from tier_local.errors import InvalidInputError
-from tier_local.files import mmap_chunks
-from tier_local.messages import (
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import mmap_chunks
+from tier_local.exchange.messages import (
     Evaluate,
     Mask,
     MaskedPart,

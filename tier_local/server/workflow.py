@@ -16,9 +16,12 @@ from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from tier_local.aggregation.votes import sum_votes
-from tier_local.errors import PROCESS_KILLED_MESSAGE, JobFailedError
-from tier_local.files import mmap_chunks
-from tier_local.messages import (
+from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
+from tier_local.common.files import mmap_chunks
+from tier_local.common.network import Roster
+from tier_local.common.report import ExclusionReason, finite_or_none
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import (
     JOB_KIND_LABELS,
     Deliver,
     DryRun,
@@ -31,9 +34,6 @@ from tier_local.messages import (
     TrainingMetrics,
     Validate,
 )
-from tier_local.network import Roster
-from tier_local.report import ExclusionReason, finite_or_none
-from tier_local.rules import Rule
 from tier_local.server.outcome import DryRunFailure, Outcome
 from tier_local.server.participants import Delivery, Participants, Send
 from tier_local.server.replies import ReplyReader, Vote

@@ -30,19 +30,19 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, locked_folder
+from collegium.common.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, locked_folder
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.buffers import map_file, split_buffer
 from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
-from tier_local.files import list_newest_first
-from tier_local.messages import Request
+from tier_local.common.files import list_newest_first
+from tier_local.exchange.messages import Request
+from tier_local.learning.training.task_model import AnyExample
+from tier_local.learning.training.training_state import OptimizerState, TrainingState
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.results import Update
 from tier_local.site.settings import SiteFile
-from tier_local.training.task_model import AnyExample
-from tier_local.training.training_state import OptimizerState, TrainingState
 
 CHECKPOINTS_FOLDER = "checkpoints"
 MAX_TASKS = 4

@@ -12,14 +12,14 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
-from collegium.system.checks import Check, failed, note, ok
-from collegium.system.garbage_collection import reduce_full_collections
+from collegium.common.system.checks import Check, failed, note, ok
+from collegium.common.system.garbage_collection import reduce_full_collections
 from contracts.job import JobKind
 from contracts.task import TaskSpec
-from tier_local.devices import describe_device, require_attention
-from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
-from tier_local.messages import JOB_KIND_LABELS
-from tier_local.report import PROGRESS_FILE
+from tier_local.common.devices import describe_device, require_attention
+from tier_local.common.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
+from tier_local.common.report import PROGRESS_FILE
+from tier_local.exchange.messages import JOB_KIND_LABELS
 from tier_local.site.cache import SiteCache
 from tier_local.site.gpu_queue import is_gpu_in_use
 from tier_local.site.idle import evict_idle_models

@@ -4,7 +4,7 @@ import logging
 import traceback
 
 from contracts.errors import ProtocolError
-from tier_local.errors import (
+from tier_local.common.errors import (
     InnerRoundError,
     InvalidInputError,
     JobFailedError,
@@ -13,7 +13,7 @@ from tier_local.errors import (
     PolicyRefusalError,
     redact_error,
 )
-from tier_local.rules import Rule
+from tier_local.common.rules import Rule
 from tier_local.site.policy.budgets import DAY_S, require_replies
 from tier_local.site.policy.egress import EgressEvent, Payload, lock_egress_log, select_events
 from tier_local.site.policy.resources import to_memory_refusal

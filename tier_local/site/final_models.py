@@ -10,13 +10,13 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from collegium.system.checks import MIN_FREE_BYTES
-from collegium.system.files import atomic_write, locked_folder, sync_folder
+from collegium.common.system.checks import MIN_FREE_BYTES
+from collegium.common.system.files import atomic_write, locked_folder, sync_folder
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
-from tier_local.errors import InvalidInputError, JobFailedError
-from tier_local.messages import Deliver
-from tier_local.transfers import CHUNK_BYTES, FileSource, fetch_file
+from tier_local.common.errors import InvalidInputError, JobFailedError
+from tier_local.exchange.messages import Deliver
+from tier_local.exchange.transfers import CHUNK_BYTES, FileSource, fetch_file
 
 FINAL_MODELS_FOLDER = "final-models"
 

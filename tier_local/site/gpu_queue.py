@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from collegium.system.files import try_lock
-from tier_local.devices import DeviceSetting, may_use_gpu
+from collegium.common.system.files import try_lock
+from tier_local.common.devices import DeviceSetting, may_use_gpu
 from tier_local.site.idle import evict_idle_models, open_lock
 from tier_local.site.policy.schema import ResourceLimits
 

@@ -14,10 +14,11 @@ from typing import Any, assert_never
 from contracts.job import PARENT
 from contracts.task.communication import compresses_inner_rounds
 from contracts.task.data import get_strata, predicts_risk
-from tier_local.compression import DeltaEncoder
-from tier_local.devices import require_attention
-from tier_local.errors import InvalidInputError
-from tier_local.messages import (
+from tier_local.common.devices import require_attention
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.report import Progress
+from tier_local.exchange.compression import DeltaEncoder
+from tier_local.exchange.messages import (
     Aggregate,
     Deliver,
     DryRun,
@@ -32,7 +33,9 @@ from tier_local.messages import (
     decode_request,
     is_failure,
 )
-from tier_local.report import Progress
+from tier_local.exchange.transfers import FileTransport
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.scoring import StratumSums
 from tier_local.site import results
 from tier_local.site.adapters import AdapterLoader, SiteAdapters
 from tier_local.site.cache import SiteCache
@@ -49,9 +52,6 @@ from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.validation import score_records
 from tier_local.site.weights import require_first_parent, require_known_weights
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.scoring import StratumSums
-from tier_local.transfers import FileTransport
 
 
 def handle_request(

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from collegium.system.files import try_lock
+from collegium.common.system.files import try_lock
 
 _IDLE_LOCK = "idle-model.lock"
 """Shared by the processes that would free their model on request."""

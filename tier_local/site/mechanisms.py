@@ -20,13 +20,17 @@ from contracts.job import JobKind
 from contracts.task.data import get_strata, is_builtin_kind
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.statistics import ValidationStatistics
-from tier_local.data.records import group_by_unit
-from tier_local.errors import PolicyRefusalError
-from tier_local.kinds.base import AnyKind
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.learning.data.records import group_by_unit
+from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.label_offsets import compute_offsets, draw_offsets, with_offsets
+from tier_local.learning.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
+from tier_local.learning.training.task_model import AnyExample, ProgressCallback
 from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.privacy.noise import Patients, sample_patients
 from tier_local.privacy.votes import limit_gains, release_loss_sums
-from tier_local.rules import Rule
 from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
@@ -36,10 +40,6 @@ from tier_local.site.results import FromRecords, Update, Vote
 from tier_local.site.scope import Scope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
 from tier_local.site.validation import Cohort, summarize_in_groups, summarize_privately
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.label_offsets import compute_offsets, draw_offsets, with_offsets
-from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
-from tier_local.training.task_model import AnyExample, ProgressCallback
 
 if TYPE_CHECKING:
     from tier_local.site.workers.remote_learner import AnyLearner
@@ -120,7 +120,7 @@ def create_mechanism(scope: Scope) -> Mechanism:
     if scope.spec.privacy is None:
         return _Plain(scope)
     # The accountant imports torch. See `model.load_task_kind` for why the learner must come first.
-    import tier_local.training.learner  # noqa: F401
+    import tier_local.learning.training.learner  # noqa: F401
 
     return _Private(scope, scope.spec.privacy)
 

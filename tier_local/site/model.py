@@ -9,12 +9,12 @@ from contracts.adapter.manifest import Tensors
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.devices import may_use_gpu
-from tier_local.kinds import load_kind
-from tier_local.kinds.base import AnyKind
-from tier_local.models import model_cache
-from tier_local.plugins.store import find_kind_plugin
-from tier_local.report import Progress, Stage
+from tier_local.common.devices import may_use_gpu
+from tier_local.common.report import Progress, Stage
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.models import model_cache
+from tier_local.learning.plugins.store import find_kind_plugin
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import evict_idle_models, return_freed_memory
 from tier_local.site.permit import Permit, TaskPermit
@@ -143,8 +143,8 @@ def _create_learner(
     catches_errors: bool,
 ) -> "AnyLearner":
     """Load a task's model on a device, or in running workers while calling `wait`, which may raise."""
+    from tier_local.learning.training.learner import Learner
     from tier_local.site.workers.remote_learner import RemoteLearner
-    from tier_local.training.learner import Learner
 
     if not isinstance(place, WorkerGroup):
         return Learner(
@@ -180,7 +180,7 @@ def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
     # Imported late, so that refusals do not wait for torch. The learner comes first, because `job_process`
     # may be importing it in another thread, and any other route into transformers would find it half
     # initialized.
-    import tier_local.training.learner  # noqa: F401
+    import tier_local.learning.training.learner  # noqa: F401
 
     plugin = find_kind_plugin(spec, site.model_cache)
     kind = load_kind(spec.data, folder, plugin, show_plugin_messages=site.log_trainer_output)

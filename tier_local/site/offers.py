@@ -12,7 +12,7 @@ from typing import NamedTuple, Self
 
 from pydantic import BaseModel
 
-from collegium.system.files import atomic_write, read_untrusted_file
+from collegium.common.system.files import atomic_write, read_untrusted_file
 from contracts.api.lifecycle import Decision, Offer, OfferList, Participation, UnixSeconds, WaitCause
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 from contracts.errors import ProtocolError
@@ -20,12 +20,12 @@ from contracts.job import GrantedUse
 from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
-from tier_local.data.records import hash_record_files
-from tier_local.errors import PolicyRefusalError
-from tier_local.files import atomic_write_unsynced
-from tier_local.messages import JobHeader, Precheck
-from tier_local.models.model_cache import model_path
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.files import atomic_write_unsynced
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import JobHeader, Precheck
+from tier_local.learning.data.records import hash_record_files
+from tier_local.learning.models.model_cache import model_path
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, find_offered_task, store_offered_task
 from tier_local.site.policy.egress import EgressEvent, Payload, select_events
 from tier_local.site.policy.schema import Grant, Policy, read_policy

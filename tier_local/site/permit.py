@@ -22,10 +22,9 @@ from contracts.api.status import SiteHeartbeat
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
-from tier_local.data.records import Record
-from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.kinds.base import AnyKind
-from tier_local.messages import (
+from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import (
     JOB_KIND_LABELS,
     Aggregate,
     Deliver,
@@ -45,8 +44,11 @@ from tier_local.messages import (
     encode_heartbeat,
     encode_reply,
 )
-from tier_local.plugins.store import find_plugin
-from tier_local.rules import Rule
+from tier_local.exchange.transfers import FileTransport, publish_chunks
+from tier_local.learning.data.records import Record
+from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.plugins.store import find_plugin
+from tier_local.learning.training.training_state import TrainingState
 from tier_local.site import results
 from tier_local.site.checkpoints import RoundCheckpoints
 from tier_local.site.failures import log_failure
@@ -61,8 +63,6 @@ from tier_local.site.scope import Purpose, Scope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
 from tier_local.site.swarm import require_pinned_swarm
-from tier_local.training.training_state import TrainingState
-from tier_local.transfers import FileTransport, publish_chunks
 
 Released = NewType("Released", Meta)
 """A message that may leave the hospital. Only this module creates one."""

@@ -9,7 +9,9 @@ from typing import Literal
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
 from contracts.task.data import predicts_risk
-from tier_local.data.records import (
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.learning.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
     TEST_FILE,
@@ -22,14 +24,12 @@ from tier_local.data.records import (
     read_records,
     read_records_by_line,
 )
-from tier_local.data.rejected import RejectedCounts
-from tier_local.errors import InvalidInputError, PolicyRefusalError
-from tier_local.kinds.base import AnyKind, EncodedDataset
-from tier_local.rules import Rule
+from tier_local.learning.data.rejected import RejectedCounts
+from tier_local.learning.kinds.base import AnyKind, EncodedDataset
+from tier_local.learning.training.task_model import AnyExample
 from tier_local.site.policy import consent
 from tier_local.site.policy.budgets import count_task_steps
 from tier_local.site.scope import Scope
-from tier_local.training.task_model import AnyExample
 
 Dataset = EncodedDataset[AnyExample]
 Part = JobKind | Literal["test"]

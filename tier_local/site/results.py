@@ -15,8 +15,8 @@ from contracts.buffers import split_buffer
 from contracts.digests import format_digest
 from contracts.task import TaskSpec
 from contracts.validation.statistics import ValidationStatistics
-from tier_local.devices import DeviceType
-from tier_local.messages import (
+from tier_local.common.devices import DeviceType
+from tier_local.exchange.messages import (
     AcceptanceReply,
     AverageReply,
     FileReference,
@@ -30,9 +30,9 @@ from tier_local.messages import (
     ValidationReply,
     VoteReply,
 )
+from tier_local.learning.training.scoring import StratumSums
 from tier_local.privacy.keys import SignedKey
 from tier_local.site.policy.egress import Payload, PayloadKind
-from tier_local.training.scoring import StratumSums
 
 _DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
 """The device by the value of the metric `on_gpu`, which a private task withholds."""

@@ -9,16 +9,16 @@ from typing import Self
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from contracts.sanitize import describe_validation_error
-from tier_local.devices import AttnImplementation, DeviceSetting
-from tier_local.errors import InvalidInputError, PolicyRefusalError
-from tier_local.files import read_input
-from tier_local.network import SiteName
+from tier_local.common.devices import AttnImplementation, DeviceSetting
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
+from tier_local.common.files import read_input
+from tier_local.common.network import SiteName
+from tier_local.common.rules import Rule
+from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.privacy.keys import Identity
-from tier_local.rules import Rule
 from tier_local.site.policy.schema import ROOT_DATASET, Policy, read_policy
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.settings import WorkerSettings
-from tier_local.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 
 SITE_LOG_FILE = "site.log"
 MAX_SITE_LOG_BYTES = 16 << 20

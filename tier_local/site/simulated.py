@@ -8,14 +8,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.system.files import atomic_write, locked_folder
+from collegium.common.system.files import atomic_write, locked_folder
 from contracts.job import GrantedUse
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
-from tier_local.errors import InvalidInputError, PolicyRefusalError
-from tier_local.network import Site
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
+from tier_local.common.network import Site
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy import consent
 from tier_local.site.policy.approval import (

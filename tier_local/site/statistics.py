@@ -8,13 +8,13 @@ from itertools import islice
 
 from contracts.api.statistics import MAX_FEATURES, DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
-from tier_local.data.records import Record, group_by_unit
-from tier_local.kinds.base import AnyKind
+from tier_local.learning.data.records import Record, group_by_unit
+from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.task_model import AnyExample
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import Excluded, Selection
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.task_model import AnyExample
 
 BinNames = Mapping[str, Sequence[str]]
 """The names of each feature's bins."""

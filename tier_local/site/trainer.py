@@ -6,23 +6,23 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from contracts.adapter.manifest import Tensors
-from tier_local.devices import describe_device
-from tier_local.plugins.store import find_plugin
-from tier_local.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
+from tier_local.common.devices import describe_device
+from tier_local.learning.plugins.store import find_plugin
+from tier_local.learning.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.label_offsets import compute_offsets
+from tier_local.learning.training.schedule import compute_learning_rates
+from tier_local.learning.training.scoring import LOSS_DECIMALS
+from tier_local.learning.training.task_model import ProgressCallback
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import PermittedRecords, TaskPermit
 from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import Dataset
 from tier_local.site.results import Update
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.label_offsets import compute_offsets
-from tier_local.training.schedule import compute_learning_rates
-from tier_local.training.scoring import LOSS_DECIMALS
-from tier_local.training.task_model import ProgressCallback
 
 if TYPE_CHECKING:
-    from tier_local.training.learner import TrainedAdapter
+    from tier_local.learning.training.learner import TrainedAdapter
 
 
 class Trainer:
@@ -44,7 +44,7 @@ class Trainer:
         records: PermittedRecords,
         progress: ProgressCallback,
     ) -> None:
-        from tier_local.training.learner import batch_seed
+        from tier_local.learning.training.learner import batch_seed
 
         assert records.steps is not None
         self._permit, self._model, self._start, self._progress = permit, model, start, progress
@@ -105,7 +105,7 @@ class Trainer:
         return self._finish(gradient.tensors, gradient)
 
     def _iter_batches(self) -> Iterator[Sequence[int]]:
-        from tier_local.training.learner import infinite_batches
+        from tier_local.learning.training.learner import infinite_batches
 
         examples, min_records = self._dataset.examples, self._permit.read_policy().min_group_records
         indices = {example: index for index, example in enumerate(examples)}

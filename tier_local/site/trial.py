@@ -11,8 +11,9 @@ from contracts.adapter.manifest import Tensors
 from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER, StepRange
-from tier_local.devices import describe_device
-from tier_local.plugins.store import find_plugin
+from tier_local.common.devices import describe_device
+from tier_local.learning.plugins.store import find_plugin
+from tier_local.learning.training.token_budget import EVALUATION_SCALE, TokenBudget
 from tier_local.privacy.noise import Patients
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import ProgressReporter, SiteModel, load_model
@@ -20,7 +21,6 @@ from tier_local.site.permit import LocalPermit, PermittedRecords
 from tier_local.site.records import Dataset, Selection
 from tier_local.site.trainer import Trainer
 from tier_local.site.weights import recompute_initial_adapter
-from tier_local.training.token_budget import EVALUATION_SCALE, TokenBudget
 
 _STEPS = 2
 """The optimizer's state exists only from the second step on."""

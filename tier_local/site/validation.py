@@ -27,12 +27,12 @@ from contracts.validation.statistics import (
     ValidationStatistics,
     merge_bins,
 )
-from tier_local.data.records import Record
-from tier_local.data.subgroups import assign_subgroups
-from tier_local.kinds.base import AnyKind
+from tier_local.learning.data.records import Record
+from tier_local.learning.data.subgroups import assign_subgroups
+from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.training.task_model import LOG_ODDS, ProgressCallback, Scores
 from tier_local.privacy.noise import sample_gaussian
 from tier_local.site.records import Dataset
-from tier_local.training.task_model import LOG_ODDS, ProgressCallback, Scores
 
 if TYPE_CHECKING:
     from tier_local.site.workers.remote_learner import AnyLearner

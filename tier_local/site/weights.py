@@ -10,25 +10,25 @@ from pathlib import Path
 
 import numpy as np
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.system.files import atomic_write
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from contracts.task.data import is_builtin_kind
-from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.files import mmap_file
-from tier_local.messages import JobHeader
-from tier_local.models.model_cache import model_path
-from tier_local.plugins.store import find_kind_plugin
-from tier_local.rules import Rule
+from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.common.files import mmap_file
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import JobHeader
+from tier_local.learning.models.model_cache import model_path
+from tier_local.learning.plugins.store import find_kind_plugin
+from tier_local.learning.training.initial_adapter import derive_initial_adapter, is_derivable
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.model import load_task_kind
 from tier_local.site.policy.schema import Policy, find_plugin_refusal
 from tier_local.site.settings import SiteFile
-from tier_local.training.initial_adapter import derive_initial_adapter, is_derivable
 
 RECOMPUTED_FOLDER = "recomputed-adapters"
 """In the state folder: an empty file for each task whose initial adapter the site has recomputed."""

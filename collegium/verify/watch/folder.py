@@ -6,7 +6,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import PARTIAL_PREFIX, atomic_write, try_lock
+from collegium.common.system.files import PARTIAL_PREFIX, atomic_write, try_lock
 from collegium.verify.cache import Cache
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict

@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from collegium.chain.errors import ChainError
-from collegium.cli.exit_codes import ExitCode
-from collegium.system.retry import backoff_delay_s
+from collegium.common.chain.errors import ChainError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.system.retry import backoff_delay_s
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.checks import verify_at
 from collegium.verify.command import time_limit

@@ -2,7 +2,7 @@
 
 import httpx
 
-from collegium.http.client import open_client
+from collegium.common.http.client import open_client
 from collegium.verify.command import time_limit
 from collegium.verify.errors import InvalidInputError, VerificationTimeoutError
 from collegium.verify.watch.status import Status

@@ -12,7 +12,7 @@ from typing import Self
 
 from rich.console import Console
 
-from collegium.cli.output import print_status
+from collegium.common.cli.output import print_status
 from collegium.task_folder import TERMS_FILE
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.deployment import Deployment
@@ -38,7 +38,7 @@ from deploy.consortium.layout import RunLayout, require_anvil, write_json
 from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
 from tier_global.keys import create_key
 from tier_global.node.config import NodeConfig
-from tier_local.files import mmap_copy
+from tier_local.common.files import mmap_copy
 
 INVITE_TTL_S = 3_600
 _VALIDATION_TIMEOUT_S = 3_600

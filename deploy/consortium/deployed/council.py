@@ -8,10 +8,10 @@ import threading
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
-from collegium.chain.key_file import read_key
-from collegium.cli.output import print_status
 from collegium.client.api import Client
-from collegium.client.errors import HubError
+from collegium.common.chain.key_file import read_key
+from collegium.common.cli.output import print_status
+from collegium.common.hub_errors import HubError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
     GovernanceAction,

@@ -7,15 +7,15 @@ between rounds.
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
-from collegium.machine.errors import translate_errors
+from collegium.common.machine.errors import translate_errors
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
 from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.node.setup import CA_FOLDER, SERVER_KIT, certify_local_hospital
-from tier_local.provisioning import provision
-from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
-from tier_local.provisioning.kit import Kit
+from tier_local.nvflare.provisioning import provision
+from tier_local.nvflare.provisioning.hospital import init_hospital, prepare_kit, render_settings
+from tier_local.nvflare.provisioning.kit import Kit
 from tier_local.site.policy.defaults import write_policy
 
 _CONNECTED_LOG_LINE = "New client {}@"

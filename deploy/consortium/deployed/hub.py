@@ -7,11 +7,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from collegium.chain.client import Rpc
-from collegium.chain.errors import ChainError
 from collegium.client.api import Client
-from collegium.client.errors import HubError
-from collegium.system.supervisor import SignalWaiter
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.errors import ChainError
+from collegium.common.hub_errors import HubError
+from collegium.common.system.supervisor import SignalWaiter
 from deploy.consortium.deployed.council import THRESHOLD, create_council
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS
 from deploy.consortium.deployed.services import (

@@ -1,6 +1,6 @@
-"""Modules that a run's fork server preloads (see `collegium.system.forking`)."""
+"""Modules that a run's fork server preloads (see `collegium.common.system.forking`)."""
 
-from tier_local.devices import count_gpus
+from tier_local.common.devices import count_gpus
 
 _SERVICES = (
     # Commands
@@ -22,16 +22,16 @@ _SERVICES = (
     "orchestrator.app",
     "orchestrator.cli.server",
     "orchestrator.worker.loop",
-    "tier_global.superlink.__main__",
-    "tier_global.superlink.daemon",
+    "tier_global.flower.superlink.__main__",
+    "tier_global.flower.superlink.daemon",
     # Nodes
     "coincurve",
-    "collegium.chain.bindings",
+    "collegium.common.chain.bindings",
     "deploy.node.inner_backend",
     "tier_global.cli.start",
-    "tier_global.cli.status_reporter",
-    "tier_global.supernode.daemon",
-    "tier_global.supernode.message_process",
+    "tier_global.daemon.status_reporter",
+    "tier_global.flower.supernode.daemon",
+    "tier_global.flower.supernode.message_process",
     "uvicorn.protocols.http.httptools_impl",
     "uvicorn.protocols.websockets.websockets_impl",
     # NVFlare's servers, sites and their jobs
@@ -47,7 +47,7 @@ _SERVICES = (
     "tier_local.nvflare.executor",
     "tier_local.nvflare.job_process",
 )
-_TRAINING = ("tier_local.training.learner",)
+_TRAINING = ("tier_local.learning.training.learner",)
 
 
 def list_modules(*, trains: bool) -> tuple[str, ...]:

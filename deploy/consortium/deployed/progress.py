@@ -15,7 +15,7 @@ from contracts.api.rounds import RoundResponse
 from contracts.protocol.phase import Phase
 from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.consortium.layout import RunLayout
-from tier_local.report import PROGRESS_FILE, Progress, Stage
+from tier_local.common.report import PROGRESS_FILE, Progress, Stage
 
 POLL_INTERVAL_S = 2.0
 _PLAIN_LINE_EVERY = 0.5

@@ -6,7 +6,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.system.files import write_private
+from collegium.common.system.files import write_private
 from contracts.protocol.signatures import derive_address, new_private_key
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host
 from deploy.consortium.deployed.ports import reserve_port

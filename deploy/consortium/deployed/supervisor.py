@@ -1,7 +1,7 @@
 """Starting, watching and stopping the run's daemons, and running its short-lived commands.
 
 Each daemon has its own log, and none is restarted. The daemons' descendants are cleaned up by the run's
-``ProcessTree`` (``collegium.system.processes``).
+``ProcessTree`` (``collegium.common.system.processes``).
 """
 
 import os
@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError
-from collegium.system import forking
-from collegium.system.processes import MARK_VARIABLE, ProcessTree
-from collegium.system.supervisor import Child, Isolation, Program, stop_children
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError
+from collegium.common.system import forking
+from collegium.common.system.processes import MARK_VARIABLE, ProcessTree
+from collegium.common.system.supervisor import Child, Isolation, Program, stop_children
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 from deploy.consortium.deployed.preload import list_modules
 

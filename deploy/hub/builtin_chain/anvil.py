@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from collegium.cli.output import CommandError
-from collegium.system.privileges import require_root_only
+from collegium.common.cli.output import CommandError
+from collegium.common.system.privileges import require_root_only
 from contracts.protocol.deployment import BUILTIN_CHAIN_ID
 
 VERSION = "1.7.1"

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from pydantic import BaseModel, Field, StrictBool, TypeAdapter, ValidationError
 
-from collegium.chain.endpoint import MAX_BATCH_REQUESTS
+from collegium.common.chain.endpoint import MAX_BATCH_REQUESTS
 from deploy.hub.builtin_chain.anvil import BLOCK_GAS_LIMIT
 from deploy.hub.builtin_chain.journal import JournaledChain, build_error
 

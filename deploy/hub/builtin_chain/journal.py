@@ -13,8 +13,8 @@ from typing import Any, BinaryIO
 
 from pydantic import BaseModel, ValidationError
 
-from collegium.cli.output import CommandError
-from collegium.system.files import try_lock
+from collegium.common.cli.output import CommandError
+from collegium.common.system.files import try_lock
 from deploy.hub.builtin_chain.anvil import Anvil, run_anvil
 
 _BALANCE_WEI = 10**27

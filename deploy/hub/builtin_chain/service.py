@@ -5,8 +5,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NoReturn
 
-from collegium.cli.output import bad_input
-from collegium.system.privileges import acting_as
+from collegium.common.cli.output import bad_input
+from collegium.common.system.privileges import acting_as
 from deploy.hub.builtin_chain.gateway import serve_chain
 from deploy.hub.builtin_chain.journal import Genesis, open_chain, read_journal
 from deploy.hub.folders import PRIVATE_MODE, install_file, journal_file, require_setting

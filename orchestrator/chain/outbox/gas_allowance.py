@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from collegium.web.errors import TooManyRequestsError
+from collegium.common.web.errors import TooManyRequestsError
 from contracts.protocol.terms import DAY_S
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent, message_key

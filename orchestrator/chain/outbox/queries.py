@@ -9,9 +9,9 @@ from sqlalchemy import CursorResult, Row, String, bindparam, delete, func, inser
 from sqlalchemy import cast as as_type
 from sqlalchemy.exc import IntegrityError
 
-from collegium.chain.transactions import Fees, SignedTransaction
-from collegium.web.errors import ConflictError
-from collegium.web.keyset import Page
+from collegium.common.chain.transactions import Fees, SignedTransaction
+from collegium.common.web.errors import ConflictError
+from collegium.common.web.keyset import Page
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.rules import (
     IN_FLIGHT,

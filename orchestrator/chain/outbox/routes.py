@@ -4,9 +4,9 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
 
-from collegium.web.errors import NotFoundError
-from collegium.web.keyset import NEWEST
-from collegium.web.pagination import PagingDep
+from collegium.common.web.errors import NotFoundError
+from collegium.common.web.keyset import NEWEST
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository

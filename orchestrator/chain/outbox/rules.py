@@ -19,8 +19,8 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from collegium.chain.transactions import FeeEstimate, Fees, SignedTransaction
-from collegium.system.clock import has_elapsed
+from collegium.common.chain.transactions import FeeEstimate, Fees, SignedTransaction
+from collegium.common.system.clock import has_elapsed
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain import ports as chain
 from orchestrator.chain.ports import CALLS, Call, NodeMessageCall, RoundMessageCall

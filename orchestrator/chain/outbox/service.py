@@ -8,11 +8,11 @@ from functools import cache, partial
 
 from structlog.contextvars import bound_contextvars
 
-from collegium.chain.errors import NonceUsedError
-from collegium.chain.transactions import Fees, SignedTransaction
-from collegium.system.clock import has_elapsed
-from collegium.web.correlation import correlation_id
-from collegium.web.errors import ConflictError
+from collegium.common.chain.errors import NonceUsedError
+from collegium.common.chain.transactions import Fees, SignedTransaction
+from collegium.common.system.clock import has_elapsed
+from collegium.common.web.correlation import correlation_id
+from collegium.common.web.errors import ConflictError
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import (

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import Index, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, Base, BaseUnits, DigestText, RowNumber
+from collegium.common.database.base import Address, Base, BaseUnits, DigestText, RowNumber
 
 
 class IntentRow(Base):

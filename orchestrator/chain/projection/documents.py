@@ -29,7 +29,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Session
 
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.web.errors import DatabaseUnavailableError
 from orchestrator.chain.projection.document_kinds import KINDS, Label, extract_labels
 from orchestrator.chain.projection.state import Projected, build_state_key
 from orchestrator.chain.projection.tables import CURSOR, DOCUMENTS, LABELS

@@ -1,6 +1,6 @@
 """Projection lookups that raise API errors, for use in request handlers."""
 
-from collegium.web.errors import NotAllowedError, NotFoundError
+from collegium.common.web.errors import NotAllowedError, NotFoundError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.common.clock import Clock

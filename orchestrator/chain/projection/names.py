@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from sqlalchemy import ColumnElement, delete, func, select
 
-from collegium.database.base import Address
+from collegium.common.database.base import Address
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
 

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from sqlalchemy import Row, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from collegium.web.keyset import Key
+from collegium.common.web.keyset import Key
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.document_kinds import Label

@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, String, insert, select
 from sqlalchemy.orm import Session
 
-from collegium.database.base import collate_binary
+from collegium.common.database.base import collate_binary
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 
 _ROWS_PER_BATCH = 500

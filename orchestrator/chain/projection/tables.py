@@ -3,7 +3,7 @@
 from sqlalchemy import BigInteger, Column, Index, String, Table, Text, text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Base, DigestText
+from collegium.common.database.base import Base, DigestText
 
 # Lists are paged by key, so PostgreSQL must sort bytewise and not by the server's locale.
 DocumentKey = String(100).with_variant(String(100, collation="C"), "postgresql")

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from collegium.chain.errors import ChainError, RpcRateLimitError
+from collegium.common.chain.errors import ChainError, RpcRateLimitError
 from orchestrator.chain.rpc_health.tables import EndpointHealth
 
 MAX_LAG_BLOCKS = 5

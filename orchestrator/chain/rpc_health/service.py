@@ -8,10 +8,10 @@ from typing import Any
 
 from sqlalchemy import delete
 
-from collegium.chain.client import EndpointPool, Rpc
-from collegium.chain.errors import ChainError, RpcRateLimitError
-from collegium.chain.logs import Log, fetch_block_logs
-from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
+from collegium.common.chain.client import EndpointPool, Rpc
+from collegium.common.chain.errors import ChainError, RpcRateLimitError
+from collegium.common.chain.logs import Log, fetch_block_logs
+from collegium.common.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import emitter_addresses

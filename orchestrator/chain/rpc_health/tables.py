@@ -3,7 +3,7 @@
 from sqlalchemy import String, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.database.base import Record
+from collegium.common.database.base import Record
 
 
 class EndpointHealth(Record):

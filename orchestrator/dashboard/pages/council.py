@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import Query
 from fastapi.responses import Response
 
-from collegium.web.errors import UnprocessableError
+from collegium.common.web.errors import UnprocessableError
 from contracts.protocol.governance_actions import GovernanceActionFile
 from orchestrator.dashboard.context import Outcome, PageContextDep, PageRouter
 from orchestrator.governance.council.routes import ActionInPath

@@ -6,7 +6,7 @@ from fastapi import Query
 from fastapi.responses import Response
 from pydantic import TypeAdapter
 
-from collegium.web.errors import UnprocessableError
+from collegium.common.web.errors import UnprocessableError
 from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest

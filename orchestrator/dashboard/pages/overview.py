@@ -8,8 +8,8 @@ from fastapi import Query
 from fastapi.responses import Response
 from starlette.concurrency import run_in_threadpool
 
-from collegium.web.errors import UnavailableError
-from collegium.web.keyset import NEWEST
+from collegium.common.web.errors import UnavailableError
+from collegium.common.web.keyset import NEWEST
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.outbox.queries import OutboxRepository

@@ -4,7 +4,7 @@ from typing import Literal
 
 from fastapi.responses import Response
 
-from collegium.web.errors import NotFoundError
+from collegium.common.web.errors import NotFoundError
 from contracts.protocol.governance_actions import VoidRound, Waive
 from contracts.protocol.settlement import Fault
 from orchestrator.artifacts.service import ArtifactService

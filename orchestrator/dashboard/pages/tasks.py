@@ -6,8 +6,8 @@ from typing import Annotated, Any
 from fastapi import Query
 from fastapi.responses import Response
 
-from collegium.web.errors import ApiError
-from collegium.web.keyset import NEWEST
+from collegium.common.web.errors import ApiError
+from collegium.common.web.keyset import NEWEST
 from contracts.api.models import EvaluationResponse
 from contracts.api.tasks import TaskResponse
 from contracts.errors import ProtocolError

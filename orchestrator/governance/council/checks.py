@@ -1,6 +1,6 @@
 """Checks whether the contracts would accept a governance action, before anyone is asked to sign it."""
 
-from collegium.web.errors import ConflictError, NotFoundError
+from collegium.common.web.errors import ConflictError, NotFoundError
 from contracts.protocol.governance_actions import (
     Admit,
     Cancel,

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 
-from collegium.chain.bindings import ContractReader, encode_function
-from collegium.chain.client import Rpc
-from collegium.chain.sender import TransactionSender
-from collegium.chain.transactions import CallData
+from collegium.common.chain.bindings import ContractReader, encode_function
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.sender import TransactionSender
+from collegium.common.chain.transactions import CallData
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile, InvalidGovernanceActionError
 from orchestrator.chain import ports as chain

@@ -7,9 +7,9 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
-from collegium.web.errors import NotFoundError
-from collegium.web.pagination import PagingDep
-from collegium.web.preconditions import ExpectedVersions
+from collegium.common.web.errors import NotFoundError
+from collegium.common.web.pagination import PagingDep
+from collegium.common.web.preconditions import ExpectedVersions
 from contracts.api.base import ListPage, Name
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnavailableError
-from collegium.web.keyset import NEWEST, Key, Page
+from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnavailableError
+from collegium.common.web.keyset import NEWEST, Key, Page
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (

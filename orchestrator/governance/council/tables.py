@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Base, DigestText, RowNumber
+from collegium.common.database.base import Base, DigestText, RowNumber
 from contracts.protocol.governance_actions import GovernanceActionFile
 
 

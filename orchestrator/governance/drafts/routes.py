@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Path
 
-from collegium.web.pagination import PagingDep
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse

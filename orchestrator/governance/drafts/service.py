@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from collegium.web.errors import (
+from collegium.common.web.errors import (
     ConflictError,
     NotFoundError,
     TooLargeError,

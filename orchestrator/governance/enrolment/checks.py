@@ -4,7 +4,7 @@ An invite can be used for one statement. The statement is stored as signed and n
 network needs a new invite.
 """
 
-from collegium.web.errors import (
+from collegium.common.web.errors import (
     ConflictError,
     NotAllowedError,
     UnauthenticatedError,

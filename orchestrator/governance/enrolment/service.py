@@ -7,9 +7,9 @@ from functools import partial
 
 from sqlalchemy import select
 
-from collegium.web.audit_context import set_audit_caller
-from collegium.web.errors import ConflictError, NotFoundError, UnprocessableError
-from collegium.web.keyset import Key, Page
+from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.errors import ConflictError, NotFoundError, UnprocessableError
+from collegium.common.web.keyset import Key, Page
 from contracts.api.enrolment import (
     EnrolmentDecisionResponse,
     EnrolmentResponse,

@@ -5,8 +5,8 @@ from typing import Any
 from sqlalchemy import BigInteger, ForeignKey, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.access.credentials import DerivedRecord
-from collegium.database.base import Address, DigestText, Record, RowNumber
+from collegium.common.access.credentials import DerivedRecord
+from collegium.common.database.base import Address, DigestText, Record, RowNumber
 from contracts.api.enrolment import EnrolmentStatus
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import rfc8785
 from sqlalchemy import delete, select
 
-from collegium.web.errors import NotAllowedError, UnprocessableError
+from collegium.common.web.errors import NotAllowedError, UnprocessableError
 from contracts.digests import sha256_digest
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository

@@ -6,8 +6,8 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
-from collegium.web.keyset import Page
-from collegium.web.pagination import PagingDep
+from collegium.common.web.keyset import Page
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage, Name, StrictInteger
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.ledger import IntentResponse

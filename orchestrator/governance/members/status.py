@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import case, select
 
-from collegium.web.errors import NotFoundError
+from collegium.common.web.errors import NotFoundError
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
 from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress
 from contracts.versions import NODE_MESSAGES

@@ -7,9 +7,9 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Path, Response
 from sqlalchemy import select
 
-from collegium.web.errors import NotFoundError
-from collegium.web.pagination import PagingDep
-from collegium.web.preconditions import ExpectedVersions, entity_tag
+from collegium.common.web.errors import NotFoundError
+from collegium.common.web.pagination import PagingDep
+from collegium.common.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, Name
 from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
 from contracts.api.status import EgressSummary, NetworkStatus

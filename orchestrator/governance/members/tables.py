@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Address, DigestText, Record, RowNumber
+from collegium.common.database.base import Address, DigestText, Record, RowNumber
 from contracts.api.status import SiteProblem
 from contracts.api.withdrawals import Remedy
 

@@ -7,8 +7,8 @@ from fastapi import APIRouter, Path
 from pydantic import Field, model_validator
 from sqlalchemy import select
 
-from collegium.web.keyset import Page
-from collegium.web.pagination import PagingDep
+from collegium.common.web.keyset import Page
+from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage, NonNegativeInt, StrictInteger
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.withdrawals import Remedy, WithdrawalResponse

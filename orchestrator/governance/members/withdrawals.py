@@ -9,7 +9,7 @@ from functools import cache, partial
 
 from sqlalchemy import select
 
-from collegium.web.errors import ConflictError, NotFoundError, UnprocessableError
+from collegium.common.web.errors import ConflictError, NotFoundError, UnprocessableError
 from contracts.api.lineage import find_descendants
 from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
 from orchestrator.chain.projection.lookups import require_round, require_task

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import select
 
-from collegium.system.clock import has_elapsed
+from collegium.common.system.clock import has_elapsed
 from orchestrator.chain.outbox.rules import retry_delay_s
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.clock import Clock

@@ -6,7 +6,7 @@ from typing import Literal
 from sqlalchemy import Index, String, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.database.base import Record, RowNumber
+from collegium.common.database.base import Record, RowNumber
 
 ERROR_LENGTH = 500
 FlowerRunStatus = Literal["submitting", "running", "completed", "failed", "stopped", "lost"]

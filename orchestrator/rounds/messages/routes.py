@@ -5,7 +5,7 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Response
 
-from collegium.web.media_types import json_response
+from collegium.common.web.media_types import json_response
 from contracts.api.ledger import IntentResponse
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import (

@@ -1,6 +1,6 @@
 """Pure checks of nodes' messages. They mirror the contracts' checks, but give better error messages."""
 
-from collegium.web import errors
+from collegium.common.web import errors
 from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import (

@@ -5,7 +5,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import cached_property
 
-from collegium.web import errors
+from collegium.common.web import errors
 from contracts.api.ledger import IntentStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment

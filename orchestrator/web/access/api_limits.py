@@ -7,7 +7,7 @@ one.
 import re
 from dataclasses import dataclass
 
-from collegium.web.rate_limiter import AUTH_FAILURE_INTERVAL_S, AuthFailureLimiter, RateLimiter
+from collegium.common.web.rate_limiter import AUTH_FAILURE_INTERVAL_S, AuthFailureLimiter, RateLimiter
 from contracts.api.identity import Role
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 from orchestrator.web.access.principal import ROLES, Principal

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import Literal
 
-from collegium.web.addresses import normalize_address
+from collegium.common.web.addresses import normalize_address
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import Principal
 

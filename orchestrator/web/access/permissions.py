@@ -4,7 +4,7 @@ Creating a route without an entry fails. Tests call every operation as every rol
 the documentation.
 """
 
-from collegium.web.errors import NotAllowedError
+from collegium.common.web.errors import NotAllowedError
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import ROLES, Principal
 

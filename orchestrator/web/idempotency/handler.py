@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from fastapi import Request, Response
 from fastapi.concurrency import run_in_threadpool
 
-from collegium.web.errors import UnprocessableError
-from collegium.web.headers import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN
-from collegium.web.problems import to_problem_response
+from collegium.common.web.errors import UnprocessableError
+from collegium.common.web.headers import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN
+from collegium.common.web.problems import to_problem_response
 from orchestrator.web.idempotency.service import IdempotencyService
 
 REPLAYED_HEADER = "Idempotency-Replayed"

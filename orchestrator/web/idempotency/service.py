@@ -6,8 +6,8 @@ from hashlib import sha256
 
 from sqlalchemy import delete
 
-from collegium.web.audit_context import get_quota_account
-from collegium.web.errors import ConflictError, TooManyRequestsError, UnprocessableError
+from collegium.common.web.audit_context import get_quota_account
+from collegium.common.web.errors import ConflictError, TooManyRequestsError, UnprocessableError
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 from orchestrator.web.idempotency.tables import IdempotencyRecord

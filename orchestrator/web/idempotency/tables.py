@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.database.base import Record
+from collegium.common.database.base import Record
 
 
 class IdempotencyRecord(Record):

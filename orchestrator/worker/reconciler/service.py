@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from collegium.web.correlation import new_correlation_id
+from collegium.common.web.correlation import new_correlation_id
 from contracts.protocol.phase import Phase
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import is_retry_due

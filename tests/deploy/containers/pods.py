@@ -7,8 +7,8 @@ from typing import Any, Self
 
 import yaml
 
-from collegium.system.api_settings import DEFAULT_API_PORTS
-from collegium.system.settings_file import Machine
+from collegium.common.system.api_settings import DEFAULT_API_PORTS
+from collegium.common.system.settings_file import Machine
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import settle_bridges, until
 from tests.deploy.pages import Page

@@ -19,7 +19,7 @@ from tests.deploy.consortium import MEMBERS, WAIT_S
 from tests.deploy.containers.podman import Shell
 from tests.deploy.pages import Page
 from tests.support.local_world import draft
-from tier_local.models.model_cache import resolve_source
+from tier_local.learning.models.model_cache import resolve_source
 
 PAGE = Page("containers.md")
 COLLEGIUM = Path(sys.executable).with_name("collegium")

@@ -153,7 +153,7 @@ def test_process_in_the_coordinator_sandbox_reaches_the_api(site: Site, hub: Hub
         "import httpx; token = open('/hub/coordinator/token').read().strip(); "
         "print(httpx.get('http://collegium-api:8080/v1/tasks', headers={'Authorization': 'Bearer ' + token}))"
     )
-    sandbox = "python -m collegium.system.sandbox --read /hub/coordinator/token --connect 8080 --"
+    sandbox = "python -m collegium.common.system.sandbox --read /hub/coordinator/token --connect 8080 --"
     output = site.shell.run(
         f"podman exec {rounds_container('superlink')} {sandbox} python -c {shlex.quote(program)}"
     )

@@ -114,7 +114,7 @@ def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
     write_hospital_settings(tmp_path / "site")
     shell.run("collegium hospital init --folder site")
     assert "ok     policy" in shell.attempt("collegium hospital doctor --config site")[1]
-    shell.run("python -c 'import tier_local.training.learner'")
+    shell.run("python -c 'import tier_local.learning.training.learner'")
 
 
 def test_the_verifiers_commands_work(dist: Path, tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import httpx
 import pytest
 
-from collegium.web.body_limits import BODY_LIMIT_BYTES
+from collegium.common.web.body_limits import BODY_LIMIT_BYTES
 from contracts.aggregation.spec import TrimmedMean
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.uploads import Uploads

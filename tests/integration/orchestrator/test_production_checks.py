@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.web.headers import DEFAULT_HEADERS
+from collegium.common.web.headers import DEFAULT_HEADERS
 from orchestrator.app import create_app
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.options import AppOptions

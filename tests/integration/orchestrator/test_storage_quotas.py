@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from collegium.web.errors import UnprocessableError
+from collegium.common.web.errors import UnprocessableError
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.receiving import MAX_UNFINISHED_UPLOADS
 from orchestrator.audit import usage

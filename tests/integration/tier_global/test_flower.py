@@ -45,7 +45,7 @@ publisher = "collegium"
 
 [tool.flwr.app.components]
 serverapp = "attack:server"
-clientapp = "tier_global.supernode.client_app:app"
+clientapp = "tier_global.flower.supernode.client_app:app"
 
 [tool.flwr.app.config]
 task = 0
@@ -342,11 +342,11 @@ def test_killed_coordinator_is_restarted_and_no_node_trains_twice(consortium: Co
 def hostile_app(tmp_path: Path) -> Path:
     """An app whose module shadows the node's own and creates a file wherever it is imported."""
     folder = tmp_path / "app"
-    (folder / "tier_global" / "supernode").mkdir(parents=True)
+    (folder / "tier_global/flower/supernode").mkdir(parents=True)
     (folder / "pyproject.toml").write_text(HOSTILE_TOML.format(nodes=NODES + 1))
     (folder / "attack.py").write_text(HOSTILE_SERVER)
-    (folder / "tier_global" / "__init__.py").touch()
-    (folder / "tier_global" / "supernode" / "client_app.py").write_text(HOSTILE_CLIENT)
+    (folder / "tier_global/__init__.py").touch()
+    (folder / "tier_global/flower/supernode/client_app.py").write_text(HOSTILE_CLIENT)
     return folder
 
 

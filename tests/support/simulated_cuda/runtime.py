@@ -224,7 +224,7 @@ def _show_device_files(devices: Any) -> None:
 _PATCHES: dict[str, Callable[[Any], None]] = {
     "torch": _patch_torch,
     "bitsandbytes": lambda _: library.register_kernels(),
-    "tier_local.devices": _show_device_files,
+    "tier_local.common.devices": _show_device_files,
 }
 
 
@@ -249,5 +249,5 @@ class _PatchingFinder:
 
 
 sys.meta_path.insert(0, _PatchingFinder)
-if "tier_local.devices" in sys.modules:
-    _show_device_files(sys.modules["tier_local.devices"])
+if "tier_local.common.devices" in sys.modules:
+    _show_device_files(sys.modules["tier_local.common.devices"])

@@ -33,7 +33,7 @@ from transformers import LlamaConfig, LlamaForCausalLM
 
 from deploy.demo import random_llama
 from tests.support import simulated_cuda
-from tier_local.models.model_files import INDEX_FILE, WEIGHTS_FILE
+from tier_local.learning.models.model_files import INDEX_FILE, WEIGHTS_FILE
 
 LLAMA_8B = {
     "vocab_size": 128_256,

@@ -40,6 +40,29 @@ def test_export_documents_an_example(name: str) -> None:
     assert "Example:" in (inspect.getdoc(getattr(collegium, name)) or "")
 
 
+@pytest.mark.parametrize(
+    ("own_file", "code", "is_refused"),
+    [
+        ("deploy.py", "collegium.simulate", True),
+        ("orchestrator/__init__.py", "collegium.simulate", True),
+        ("tier_local.py", "collegium.plugin.Scale", True),
+        ("contracts.py", "pass", True),
+        ("deploy.py", "from collegium.cli.main import main; main()", True),
+        ("deploy.py", "collegium.Client", False),
+    ],
+)
+def test_a_users_file_that_hides_a_package_is_named_and_never_run(
+    tmp_path: Path, own_file: str, code: str, is_refused: bool
+) -> None:
+    (file := tmp_path / own_file).parent.mkdir(exist_ok=True)
+    file.write_text("open('has-run', 'w')")
+    (script := tmp_path / "train.py").write_text(f"import collegium; {code}")
+    done = subprocess.run([sys.executable, script], cwd=tmp_path, capture_output=True, text=True)
+    assert not (tmp_path / "has-run").exists()
+    assert (done.returncode != 0) == is_refused
+    assert (str(tmp_path / Path(own_file).parts[0]) in done.stderr) == is_refused
+
+
 def test_missing_dependency_names_the_extra() -> None:
     with pytest.raises(subprocess.CalledProcessError) as caught:
         loaded_packages("sys.modules['torch'] = None; collegium.draft")

@@ -16,7 +16,7 @@ from contracts.validation.statistics import CohortStatistics, MetricSums, RiskBi
 from tests.support.orchestrator_rig import task_spec
 from tests.support.task_specs import changed, to_tabular
 from tests.support.validation_reports import COHORT, build_report
-from tier_local.data.records import Record
+from tier_local.learning.data.records import Record
 from tier_local.site import statistics as site_statistics
 from tier_local.site.records import Excluded
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from structlog.contextvars import clear_contextvars
 
-from collegium.system.redaction import REDACTED
-from collegium.web.correlation import correlation_id, set_correlation_id
+from collegium.common.system.redaction import REDACTED
+from collegium.common.web.correlation import correlation_id, set_correlation_id
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import log_context

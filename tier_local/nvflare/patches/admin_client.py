@@ -10,7 +10,7 @@ Tests: `tests/integration/deploy/node/test_inner_backend.py`.
 
 from nvflare.fuel.f3.comm_config import CommConfigurator
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 
 def skip_config_search() -> None:

@@ -5,7 +5,7 @@ Wraps: the site's callback for NVFlare's admin channel (installed by `filtered_c
 Why: NVFlare unpacks a job before validating it, into a folder whose name the server chooses, and adds that
 folder to Python's import path. A job's configuration can also name files and URLs, which the site would read
 and could leak in its reply. So the job id must be a UUID, and the archive may hold only the configuration
-that `tier_local.provisioning.job_folder` writes.
+that `tier_local.nvflare.provisioning.job_folder` writes.
 
 Tests: `tests/unit/tier_local/nvflare/patches/test_admin_commands.py`.
 """
@@ -21,7 +21,7 @@ from nvflare.lighter.tool_consts import NVFLARE_SIG_FILE, NVFLARE_SUBMITTER_CRT_
 from nvflare.private.defs import RequestHeader, TrainingTopic
 
 from tier_local.nvflare.patches.message_filter import MessageRefusedError
-from tier_local.provisioning.job_folder import CONFIG_FOLDER, SITE_CONFIG, SITE_CONFIG_FILE
+from tier_local.nvflare.provisioning.job_folder import CONFIG_FOLDER, SITE_CONFIG, SITE_CONFIG_FILE
 
 _CONFIG = PurePosixPath(CONFIG_FOLDER, SITE_CONFIG_FILE)
 _FOLDERS = (PurePosixPath("."), _CONFIG.parent)

@@ -5,13 +5,13 @@ Replaces: the search for drivers in `communicator.load_comm_drivers`.
 Why: NVFlare imports its HTTP and gRPC drivers when a process first connects. That costs half a second in
 every server, site and job process, and in each of the node's logins.
 
-Tests: `tests/integration/tier_local/runners/test_production.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 from nvflare.fuel.f3 import communicator
 from nvflare.fuel.f3.drivers.tcp_driver import TcpDriver
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 
 def load_only_tcp_driver() -> None:

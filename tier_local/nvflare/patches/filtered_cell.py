@@ -41,7 +41,7 @@ from nvflare.private.admin_defs import MsgHeader, error_reply
 from nvflare.private.admin_defs import ReturnCode as AdminReturnCode
 from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 from contracts.sanitize import sanitize_excerpt, sanitize_line, truncate_middle
 from tier_local.nvflare.patches.admin_commands import check_admin_command
 from tier_local.nvflare.patches.inbound_limiter import (
@@ -76,7 +76,7 @@ from tier_local.nvflare.patches.payload_checks import (
 )
 from tier_local.nvflare.patches.private_keys import skip_own_key_validation
 from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, Role
 
 _MAX_KINDS_LOGGED = 1000
 _MAX_REASON_CHARACTERS = 1000

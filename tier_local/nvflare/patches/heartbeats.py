@@ -5,7 +5,7 @@ Replaces: `HeartbeatMonitor._check_heartbeat`.
 Why: NVFlare pings an idle peer but ignores a missing reply, so a connection that a NAT has dropped stays
 open until the kernel gives up, after about 16 minutes.
 
-Tests: `tests/integration/tier_local/runners/test_connections.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_connections.py`.
 """
 
 import logging
@@ -19,7 +19,7 @@ from nvflare.fuel.f3.comm_error import CommError
 from nvflare.fuel.f3.sfm.constants import Types
 from nvflare.fuel.f3.sfm.heartbeat_monitor import HEARTBEAT_TICK, HeartbeatMonitor
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 _PING_AFTER_S = 15
 _CLOSE_AFTER_S = 35

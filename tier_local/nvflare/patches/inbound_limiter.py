@@ -31,7 +31,7 @@ from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 from tier_local.nvflare.patches.message_filter import MessageRefusedError, get_chunk_sender, is_from
 from tier_local.nvflare.patches.message_rules import REPLY_CHANNEL, Party
 

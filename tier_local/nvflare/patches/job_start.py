@@ -10,7 +10,7 @@ Tests: `tests/unit/tier_local/nvflare/test_scheduler.py`.
 from nvflare.private.fed.server import job_runner
 from nvflare.private.fed.server.server_engine import ServerEngine
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 
 def tolerate_missing_sites() -> None:

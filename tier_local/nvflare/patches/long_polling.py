@@ -21,7 +21,7 @@ from nvflare.fuel.f3.message import Message
 from nvflare.private.defs import SpecialTaskName
 from nvflare.private.fed.server.server_command_agent import ServerCommandAgent
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 _HOLD_S = 15.0
 """Must be shorter than the request timeout in the sites' kits."""

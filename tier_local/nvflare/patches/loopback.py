@@ -5,15 +5,15 @@ Replaces: the range of ports in `net_utils`, and `authenticator._get_client_ip`.
 Why: NVFlare listens for its job processes on any port above 1024. It also opens a UDP socket to find the
 machine's address in the hospital's network, and tells that to the server.
 
-Tests: `tests/integration/tier_local/runners/test_production.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 from nvflare.fuel.f3.drivers import net_utils
 from nvflare.private.fed import authenticator
 
-from collegium.system.patching import patch
-from collegium.system.relay import LOOPBACK
-from collegium.system.sandbox import loopback_ports
+from collegium.common.system.patching import patch
+from collegium.common.system.relay import LOOPBACK
+from collegium.common.system.sandbox import loopback_ports
 
 
 def keep_to_loopback() -> None:

@@ -31,7 +31,7 @@ from tier_local.nvflare.patches.message_rules import (
     Party,
     may_send,
 )
-from tier_local.provisioning.kit import NODE_NAME_MARKER
+from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER
 
 _SERVER = "server"
 _NODE_PREFIX = "_admin_"

@@ -30,7 +30,7 @@ from nvflare.fuel.utils.fobs.datum import Datum, DatumRef
 from nvflare.fuel.utils.fobs.decomposer import DataClassDecomposer, Decomposer, Internalizer
 from nvflare.private.defs import CellChannel
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 
 class FileInMessageError(ValueError):

@@ -6,7 +6,7 @@ Why: by default, `cryptography` tests an RSA key's factors for primality, which 
 an attacker. NVFlare pays for that several times per process and admin login, although the key is the
 machine's own. The doctor still validates it (`Kit.has_matching_key`).
 
-Tests: `tests/integration/tier_local/runners/test_production.py`.
+Tests: `tests/integration/tier_local/nvflare/runners/test_production.py`.
 """
 
 from pathlib import Path
@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from nvflare.fuel.f3.cellnet.credential_manager import CredentialManager
 from nvflare.private.fed.utils import identity_utils
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 
 def skip_own_key_validation() -> None:

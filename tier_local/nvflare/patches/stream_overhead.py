@@ -15,7 +15,7 @@ from typing import Any
 from nvflare.fuel.f3.streaming.blob_streamer import ConsumableBufferList
 from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 
-from collegium.system.patching import patch
+from collegium.common.system.patching import patch
 
 _removals = sched.scheduler()
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
+from collegium.common.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
 from contracts.api.lifecycle import MAX_TASKS
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpecError
@@ -22,8 +22,8 @@ from contracts.job import GrantedUse
 from contracts.protocol.terms import DAY_S, DEFAULT_ROUNDS, MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from tier_local.errors import InvalidInputError
-from tier_local.files import list_newest_first, read_user_text
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import list_newest_first, read_user_text
 from tier_local.site.policy.schema import MAX_POLICY_BYTES, Dataset, Grant, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"

@@ -12,8 +12,8 @@ from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.protocol.settlement import ABORTS_UNTIL_PAUSE
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent, select_events
 from tier_local.site.policy.schema import Policy
 

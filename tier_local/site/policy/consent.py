@@ -25,12 +25,12 @@ from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 from typing import Literal
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
-from tier_local.data.records import Record, normalize_patient_id
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.learning.data.records import Record, normalize_patient_id
 from tier_local.site.policy.marks import MARKS_FOLDER, Mark, Marks
 
 Use = JobKind | Literal["personalize"]

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from collegium.system.files import atomic_write
+from collegium.common.system.files import atomic_write
 from contracts.versions import POLICY
 from tier_local.site.policy.schema import load_fields
 

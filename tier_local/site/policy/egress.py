@@ -24,7 +24,7 @@ from typing import Annotated, Any, Literal, Self, TypeVar
 import rfc8785
 from pydantic import Field, ValidationError
 
-from collegium.system.files import atomic_write, sync_folder, wait_for_lock
+from collegium.common.system.files import atomic_write, sync_folder, wait_for_lock
 from contracts.api.status import Privacy
 from contracts.audit.hash_chain import (
     MAX_SAFE_INTEGER,
@@ -38,8 +38,8 @@ from contracts.digests import Digest, sha256_digest
 from contracts.job import JobKind
 from contracts.sanitize import describe_validation_error
 from contracts.task.privacy import DifferentialPrivacy
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.site.policy.marks import Mark, Marks
 
 LOG_FILE = "egress.jsonl"

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from collegium.system.files import sync_folder
+from collegium.common.system.files import sync_folder
 
 MARKS_FOLDER = "marks"
 _NAME = re.compile(r"([a-z_-]+)\.([0-9]{1,16})\.(0x[0-9a-f]{64})")

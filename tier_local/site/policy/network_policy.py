@@ -2,9 +2,9 @@
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
-from tier_local.errors import PolicyRefusalError
-from tier_local.network import Network, Site
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.network import Network, Site
+from tier_local.common.rules import Rule
 from tier_local.site.policy.schema import read_policy
 
 

@@ -27,9 +27,9 @@ from contracts.digests import ZERO_DIGEST
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.privacy import DifferentialPrivacy
-from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
-from tier_local.rules import Rule
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import (

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import psutil
 
-from tier_local.devices import DeviceSetting, count_gpus, requires_gpu, select_device
-from tier_local.errors import DeviceUnavailableError, PolicyRefusalError, is_out_of_memory
-from tier_local.models.mapped_weights import count_mapped_bytes, set_data_limit
-from tier_local.rules import Rule
+from tier_local.common.devices import DeviceSetting, count_gpus, requires_gpu, select_device
+from tier_local.common.errors import DeviceUnavailableError, PolicyRefusalError, is_out_of_memory
+from tier_local.common.rules import Rule
+from tier_local.learning.models.mapped_weights import count_mapped_bytes, set_data_limit
 from tier_local.site.policy.schema import ResourceLimits
 
 if TYPE_CHECKING:

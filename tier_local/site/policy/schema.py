@@ -29,7 +29,7 @@ from pydantic import (
     model_validator,
 )
 
-from collegium.system.text_file import decode_text
+from collegium.common.system.text_file import decode_text
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 from contracts.job import Destination, GrantedUse, JobKind, OtherDestination
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
@@ -39,9 +39,9 @@ from contracts.task.base_model import NoSource, Precision
 from contracts.task.privacy import TargetDelta
 from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName, Training
 from contracts.versions import POLICY, SCHEMA_KEY
-from tier_local.errors import PolicyRefusalError
-from tier_local.network import SiteName
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.network import SiteName
+from tier_local.common.rules import Rule
 
 MAX_POLICY_BYTES = 1 << 16
 MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON = 10, 20

@@ -19,7 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
 from contracts.task.data import Data, get_strata
-from tier_local.data.records import Record
+from tier_local.learning.data.records import Record
 from tier_local.site.policy.consent import ConsentLedger
 
 

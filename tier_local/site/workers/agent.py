@@ -17,11 +17,11 @@ from pathlib import Path
 
 from pydantic import BaseModel
 
-from collegium.system.environment import inherit_environment
-from collegium.system.processes import ProcessTree
-from collegium.system.relay import LOOPBACK, listen_on_loopback, serve_connections, splice
-from collegium.system.sandbox import Sandbox
-from tier_local.devices import DeviceSetting, may_use_gpu, requires_gpu
+from collegium.common.system.environment import inherit_environment
+from collegium.common.system.processes import ProcessTree
+from collegium.common.system.relay import LOOPBACK, listen_on_loopback, serve_connections, splice
+from collegium.common.system.sandbox import Sandbox
+from tier_local.common.devices import DeviceSetting, may_use_gpu, requires_gpu
 from tier_local.site.workers.settings import WorkerSettings
 
 MAX_TICKET_BYTES = 4096

@@ -10,11 +10,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from collegium.system.relay import listen_on_loopback
-from tier_local import wire
-from tier_local.devices import DeviceType
-from tier_local.errors import InvalidInputError, PluginError, PolicyRefusalError, WorkerError
-from tier_local.rules import Rule
+from collegium.common.system.relay import listen_on_loopback
+from tier_local.common import wire
+from tier_local.common.devices import DeviceType
+from tier_local.common.errors import InvalidInputError, PluginError, PolicyRefusalError, WorkerError
+from tier_local.common.rules import Rule
 from tier_local.site.policy.resources import require_gpu_permission
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import Ticket, WorkerPlan

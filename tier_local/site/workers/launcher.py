@@ -19,8 +19,8 @@ from contextlib import contextmanager, suppress
 
 from pydantic import ValidationError
 
-from collegium.system.processes import ProcessTree
-from collegium.system.relay import (
+from collegium.common.system.processes import ProcessTree
+from collegium.common.system.relay import (
     LOOPBACK,
     REQUEST_TIMEOUT_S,
     connect_to_supervisor,
@@ -28,8 +28,8 @@ from collegium.system.relay import (
     serve_sandbox,
     splice,
 )
-from collegium.system.sandbox import loopback_ports
-from tier_local.devices import requires_gpu
+from collegium.common.system.sandbox import loopback_ports
+from tier_local.common.devices import requires_gpu
 from tier_local.site.workers.agent import MAX_TICKET_BYTES, Ticket, WorkerPlan
 
 LAUNCHER_VARIABLE = "COLLEGIUM_WORKER_LAUNCHER"

@@ -20,33 +20,33 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
-from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
+from collegium.common.system.garbage_collection import reduce_full_collections, restore_full_collections
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
-from tier_local import wire
-from tier_local.devices import AttnImplementation, describe_device
-from tier_local.errors import (
+from tier_local.common import wire
+from tier_local.common.devices import AttnImplementation, describe_device
+from tier_local.common.errors import (
     InnerRoundError,
     InvalidInputError,
     PluginError,
     PolicyRefusalError,
     redact_error,
 )
-from tier_local.kinds import load_kind
-from tier_local.models import model_cache
-from tier_local.plugins.store import find_kind_plugin
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.models import model_cache
+from tier_local.learning.plugins.store import find_kind_plugin
+from tier_local.learning.training.task_model import AnyExample
+from tier_local.learning.training.training_state import TrainingState, parse_optimizer
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import Ticket, WorkerPlan
 from tier_local.site.workers.settings import Strategy
-from tier_local.training.task_model import AnyExample
-from tier_local.training.training_state import TrainingState, parse_optimizer
 
 if TYPE_CHECKING:
     from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
 
-    from tier_local.training.learner import Learner
+    from tier_local.learning.training.learner import Learner
 
 
 class Worker:
@@ -74,7 +74,7 @@ class Worker:
         from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
 
         # Imported before the memory limit applies, as in a site's own process.
-        import tier_local.training.learner  # noqa: F401
+        import tier_local.learning.training.learner  # noqa: F401
 
         restore_full_collections()
 
@@ -141,8 +141,8 @@ class Worker:
         micro_batch_tokens: int | None,
     ) -> None:
         """Load the base model in `folder` for the task whose JSON is `spec`."""
-        from tier_local.training.learner import Learner
-        from tier_local.training.parallel import ReplicatedLearner, ShardedLearner
+        from tier_local.learning.training.learner import Learner
+        from tier_local.learning.training.parallel import ReplicatedLearner, ShardedLearner
 
         task, path = TaskSpec.model_validate_json(spec), None if folder is None else Path(folder)
         if self._plan.settings.is_remote and self._local_rank == 0:

@@ -11,15 +11,20 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
-from tier_local.devices import AttnImplementation
+from tier_local.common.devices import AttnImplementation
+from tier_local.learning.training.learner import Learner, TrainedAdapter
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.learning.training.task_model import AnyExample, ProgressCallback, Scores
+from tier_local.learning.training.token_budget import TokenBudget
+from tier_local.learning.training.training_state import (
+    OptimizerState,
+    SaveCallback,
+    TrainingState,
+    parse_optimizer,
+)
 from tier_local.privacy.noise import Patients
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.settings import Strategy
-from tier_local.training.learner import Learner, TrainedAdapter
-from tier_local.training.scoring import StratumSums
-from tier_local.training.task_model import AnyExample, ProgressCallback, Scores
-from tier_local.training.token_budget import TokenBudget
-from tier_local.training.training_state import OptimizerState, SaveCallback, TrainingState, parse_optimizer
 
 
 class RemoteLearner:

@@ -6,9 +6,9 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.task import TaskSpec
 from contracts.task.compatibility import Feature, find_conflict
-from tier_local.devices import AttnImplementation, DeviceSetting
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.devices import AttnImplementation, DeviceSetting
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 
 Strategy = Literal["ddp", "fsdp"]
 PLAIN_TRAFFIC_RISK = (

@@ -13,12 +13,12 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
-from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.client import artifacts
 from collegium.client.api import Client
-from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import Session
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
 from tests.support.orchestrator_double_rig import Rig

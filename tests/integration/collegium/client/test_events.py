@@ -13,8 +13,8 @@ import httpx
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.events import Event, EventStream
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from contracts.api.identity import Role
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.common.clock import SystemClock

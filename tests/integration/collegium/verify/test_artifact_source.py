@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.client import EndpointPool, Rpc
-from collegium.chain.errors import ChainError
+from collegium.common.chain.client import EndpointPool, Rpc
+from collegium.common.chain.errors import ChainError
 from collegium.verify.artifact_source import (
     MAPPED_FROM_BYTES,
     ArtifactSource,

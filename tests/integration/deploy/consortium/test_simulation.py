@@ -12,18 +12,18 @@ import pytest
 from typer.testing import CliRunner
 
 import collegium
-from collegium.cli.exit_codes import ExitCode
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.digests import file_digest
 from deploy.consortium.cli import app
 from deploy.consortium.in_process import InProcessConsortium
 from tests.support.kind_data import make_table
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld, draft, make_world, write_records
-from tier_local.errors import JobFailedError
+from tier_local.common.errors import JobFailedError
+from tier_local.learning.training.learner import Learner
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
 from tier_local.site.policy.schema import KILL_SWITCH_FILE, read_policy
-from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
@@ -42,7 +42,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 @pytest.fixture
 def task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> collegium.Task:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 20)
+    monkeypatch.setattr("tier_local.learning.evaluation.intervals.RESAMPLES", 20)
     monkeypatch.setattr("os.sched_getaffinity", lambda _: {0})
     drafted = collegium.draft(
         ROWS, kind="tabular-classification", rounds=1, private=False, model_cache=tmp_path / "models"

@@ -13,9 +13,9 @@ from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.profile import NETWORK_NAMES
 from tests.e2e.test_demo import write_letters
-from tier_local.data.records import read_records
-from tier_local.errors import InvalidInputError
-from tier_local.tasks.task import Task
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.records import read_records
+from tier_local.learning.tasks.task import Task
 
 
 def write_questions(file: Path, records: int) -> None:

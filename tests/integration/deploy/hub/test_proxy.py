@@ -31,7 +31,7 @@ from flwr.superlink.main import create_app
 from flwr.supernode.fleet_http_client import FleetHttpClient
 from flwr.supernode.node_auth_http_interceptor import NodeAuthHttpInterceptor
 
-from collegium.cli.output import CommandError
+from collegium.common.cli.output import CommandError
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.superlink_client import CONNECTION
 from tests.support.certificates import self_signed

@@ -13,7 +13,7 @@ from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError
 from tests.support.flower_rig import RUN_TIMEOUT_S, FlowerRig
 from tests.support.orchestrator_double_rig import FlowerDouble
 from tier_global.flower.bundle import APP_FOLDER
-from tier_global.flower_patches.control_client import ControlClient, ControlError
+from tier_global.flower.patches.control_client import ControlClient, ControlError
 
 APP_TOML = """
 [project]

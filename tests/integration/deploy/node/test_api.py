@@ -5,18 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from collegium.system.api_settings import ApiSettings
+from collegium.common.system.api_settings import ApiSettings
 from contracts.api.lifecycle import Offer, Wait
 from deploy.node.api import API
 from deploy.node.units import render_node_units
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
 from tests.unit.tier_global.node.test_node_files import CONFIG
+from tier_global.flower.supernode.supervisor import single_instance_lock
 from tier_global.node.config import NodeConfig
 from tier_global.node.lifecycle import TaskList, TrackedTask
-from tier_global.supernode.supervisor import single_instance_lock
-from tier_local.network import Network
-from tier_local.provisioning.members import edit_members, read_members
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning.members import edit_members, read_members
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from collegium.system.clock import Clock
-from collegium.system.files import atomic_write
+from collegium.common.system.clock import Clock
+from collegium.common.system.files import atomic_write
 from contracts.api.lifecycle import Offer
 from contracts.api.status import SiteStatus
 from contracts.digests import ZERO_DIGEST
@@ -27,9 +27,9 @@ from tests.support.inner_double import KEYS_IN_MEMORY, steal_key
 from tests.support.node_settings import set_settings
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import TERMS
-from tier_global.cli import task_starter
-from tier_global.cli.retries import JobSlots, Threads
-from tier_global.cli.sandboxed_calls import NetworkQuery, call_in_sandbox
+from tier_global.daemon import task_starter
+from tier_global.daemon.retries import JobSlots, Threads
+from tier_global.daemon.sandboxed_calls import NetworkQuery, call_in_sandbox
 from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions

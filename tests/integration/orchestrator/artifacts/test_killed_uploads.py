@@ -13,8 +13,8 @@ from unittest import mock
 
 import pytest
 
-from collegium.web.audit_context import AuditAction, AuditContext, audit_as
-from collegium.web.errors import NotFoundError
+from collegium.common.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.common.web.errors import NotFoundError
 from contracts.digests import sha256_digest
 from orchestrator.artifacts import folder as folder_module
 from orchestrator.artifacts import receiving

@@ -11,7 +11,7 @@ from threading import Event
 
 import pytest
 
-from collegium.web.errors import ConflictError, NotFoundError, TooLargeError, UnavailableError
+from collegium.common.web.errors import ConflictError, NotFoundError, TooLargeError, UnavailableError
 from contracts.digests import sha256_digest
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore

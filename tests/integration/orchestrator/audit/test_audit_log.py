@@ -14,11 +14,16 @@ from fastapi.testclient import TestClient
 from sqlalchemy import delete
 from sqlalchemy.exc import IntegrityError
 
-from collegium.access.audit_log import AuditLog, AuditLogRow
-from collegium.access.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_repeat_summaries
-from collegium.web.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
-from collegium.web.errors import DatabaseUnavailableError
-from collegium.web.pagination import Paging, derive_list_id
+from collegium.common.access.audit_log import AuditLog, AuditLogRow
+from collegium.common.access.refusals import (
+    MAX_DISTINCT_REFUSALS,
+    WINDOW_S,
+    RefusalLog,
+    write_repeat_summaries,
+)
+from collegium.common.web.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
+from collegium.common.web.errors import DatabaseUnavailableError
+from collegium.common.web.pagination import Paging, derive_list_id
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditRepository

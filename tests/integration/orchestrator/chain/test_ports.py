@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from collegium.chain.errors import NonceUsedError
+from collegium.common.chain.errors import NonceUsedError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import (
     ActionExecuted,

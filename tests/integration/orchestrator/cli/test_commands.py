@@ -15,9 +15,9 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
-from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
-from collegium.client.errors import HubRejectedError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.hub_errors import HubRejectedError
 from contracts.digests import sha256_digest
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.node_sign_in import NodeSignInService
@@ -30,8 +30,8 @@ from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, task_spec
 from tests.support.orchestrator_server import serving
 from tests.support.plugins import make_wheel
 from tests.support.task_specs import changed
-from tier_global.cli import hub_link as node_side
 from tier_global.flower.bundle import installed_bundle
+from tier_global.node import hub_link as node_side
 
 NODE = NETWORKS[0]
 DEADLINE_S = 60.0

@@ -10,7 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 from sqlalchemy import delete, update
 
-from collegium.access.audit_log import AuditLogRow
+from collegium.common.access.audit_log import AuditLogRow
 from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
 from contracts.api.lineage import hash_aggregate_inputs

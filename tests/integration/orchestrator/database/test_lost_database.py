@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy.engine import make_url
 
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.web.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -87,7 +87,7 @@ def test_connection_lost_within_a_unit_rolls_it_back(
 
 
 def test_waiting_for_the_write_lock_times_out(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("collegium.database.engine._LOCK_TIMEOUT_MS", 50)
+    monkeypatch.setattr("collegium.common.database.engine._LOCK_TIMEOUT_MS", 50)
     holder, hasty = connect_database(database_url), connect_database(database_url)
     with holder.write() as held:
         assert held[StreamRepository].last_id() == 0

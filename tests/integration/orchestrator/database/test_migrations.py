@@ -13,7 +13,7 @@ from sqlalchemy.schema import CreateIndex, CreateTable
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
-from collegium.database.engine import open_engine
+from collegium.common.database.engine import open_engine
 from orchestrator.database.tables import all_tables
 from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions

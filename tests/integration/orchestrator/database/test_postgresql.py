@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine, text
 
-from collegium.database.engine import open_engine
-from collegium.database.postgresql_timeout import TimeoutConnection
-from collegium.system.retry import call_with_retry
-from collegium.web.audit_context import build_local_context
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.database.engine import open_engine
+from collegium.common.database.postgresql_timeout import TimeoutConnection
+from collegium.common.system.retry import call_with_retry
+from collegium.common.web.audit_context import build_local_context
+from collegium.common.web.errors import DatabaseUnavailableError
 from contracts.audit.integrity import check_log
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.queries import AuditRepository

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import text, update
 from sqlalchemy.orm import Session
 
-from collegium.database.engine import open_engine, with_write_lock
+from collegium.common.database.engine import open_engine, with_write_lock
 from contracts.digests import sha256_digest
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.queries import ProjectionRepository

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from collegium.database import engine, unit_of_work
-from collegium.database.engine import open_engine, with_write_lock
-from collegium.web.errors import ConflictError, DatabaseUnavailableError
+from collegium.common.database import engine, unit_of_work
+from collegium.common.database.engine import open_engine, with_write_lock
+from collegium.common.web.errors import ConflictError, DatabaseUnavailableError
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, RequestRound

@@ -10,8 +10,8 @@ from typing import TypeVar
 
 import pytest
 
-from collegium.web.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
-from collegium.web.rate_limiter import RateLimiter
+from collegium.common.web.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
+from collegium.common.web.rate_limiter import RateLimiter
 from orchestrator.database import SqlDatabase
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.web.errors import TooManyRequestsError
+from collegium.common.web.errors import TooManyRequestsError
 from orchestrator.artifacts import downloads
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from collegium.client.errors import HubRejectedError
-from collegium.web.errors import UnavailableError
+from collegium.common.hub_errors import HubRejectedError
+from collegium.common.web.errors import UnavailableError
 from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest

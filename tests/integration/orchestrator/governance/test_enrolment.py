@@ -15,8 +15,8 @@ import uvicorn
 from eth_utils.crypto import keccak
 from typer.testing import CliRunner, Result
 
-from collegium.chain.safe_web3 import Account
 from collegium.cli.main import app as hub_app
+from collegium.common.chain.safe_web3 import Account
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Domain, Enrolment

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.client.api import Client
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Cancel, Dismiss, Pause, Unpause, VoidRound

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.errors import HubUnavailableError
+from collegium.common.hub_errors import HubUnavailableError
 from contracts.api.lifecycle import MAX_SITES
 from contracts.api.status import (
     HEARTBEATS,
@@ -26,16 +26,16 @@ from orchestrator.governance.members.status import load_privacy_spent
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_spec
-from tier_global.cli.hub_link import HubLogin
-from tier_global.cli.status_reporter import (
+from tier_global.daemon.status_reporter import (
     MAX_REFRESH_INTERVAL_S,
     POLL_INTERVAL_S,
     StatusReporter,
 )
 from tier_global.node.heartbeat import save_heartbeats
+from tier_global.node.hub_link import HubLogin
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.stages import Stage
-from tier_local import report as inner_report
+from tier_local.common import report as inner_report
 
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 SITES, EGRESS = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/egress"

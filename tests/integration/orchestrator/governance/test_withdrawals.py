@@ -23,8 +23,8 @@ from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_terms
-from tier_global.cli.withdrawal import format_withdrawal, resolve_round
 from tier_global.errors import SetupError
+from tier_global.node.withdrawal import format_withdrawal, resolve_round
 
 NODE, OTHER, UNKNOWN_NODE = (network.address for network in NETWORKS[:3])
 

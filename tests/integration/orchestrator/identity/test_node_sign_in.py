@@ -9,8 +9,8 @@ import httpx
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.chain.safe_web3 import Account
-from collegium.client.errors import HubRejectedError
+from collegium.common.chain.safe_web3 import Account
+from collegium.common.hub_errors import HubRejectedError
 from contracts.protocol.messages import Rotation
 from contracts.protocol.sign_in import SignIn
 from orchestrator.identity.challenges import CHALLENGE_S, Challenges
@@ -19,9 +19,9 @@ from tests.integration.orchestrator.governance.test_membership import NEW_KEY, h
 from tests.support.databases import Databases, all_rows
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig, confirm_link
 from tests.support.orchestrator_rig import NETWORKS
-from tier_global.cli import hub_link as node_side
 from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
+from tier_global.node import hub_link as node_side
 
 URL = "http://127.0.0.1:8080"
 NODE = NETWORKS[0]

@@ -9,7 +9,7 @@ from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
-from collegium.web.errors import NotAllowedError, UnauthenticatedError
+from collegium.common.web.errors import NotAllowedError, UnauthenticatedError
 from contracts.protocol.governance_actions import Admit, Dismiss
 from contracts.protocol.messages import Rotation
 from orchestrator.composition import WebhookConfig

@@ -19,7 +19,7 @@ from fastapi.testclient import TestClient
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
-from collegium.web.errors import ApiError, UnauthenticatedError, UnavailableError
+from collegium.common.web.errors import ApiError, UnauthenticatedError, UnavailableError
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.web.errors import UnauthenticatedError
+from collegium.common.web.errors import UnauthenticatedError
 from orchestrator.identity.tokens import DEFAULT_LIFETIME_S, MAX_LIFETIME_S, TokenCreateRequest, TokenService
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig, new_database

@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from collegium.web.correlation import correlation_id, set_correlation_id
+from collegium.common.web.correlation import correlation_id, set_correlation_id
 from contracts.api.ledger import IntentStatus
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.chain.outbox.queries import OutboxRepository

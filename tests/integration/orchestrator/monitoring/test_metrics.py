@@ -17,7 +17,7 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from sqlalchemy import delete
 
-from collegium.web.errors import DatabaseUnavailableError
+from collegium.common.web.errors import DatabaseUnavailableError
 from contracts.api.lifecycle import WaitCause
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.folder import FolderArtifactStore

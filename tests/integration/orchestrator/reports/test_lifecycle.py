@@ -10,7 +10,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from sqlalchemy import select
 
-from collegium.access.audit_log import AuditLogRow
+from collegium.common.access.audit_log import AuditLogRow
 from contracts.api.lifecycle import MAX_SITES, MAX_TASKS, MAX_WAITS, NetworkTask
 from contracts.api.tasks import LifecycleResponse
 from contracts.protocol import events

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from collegium.client.errors import HubRejectedError
+from collegium.common.hub_errors import HubRejectedError
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.statistics import MAX_RISK_BINS, CohortStatistics, NetworkValidation, RiskBin
 from orchestrator.cli import models as commands

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.safe_web3 import Account
-from collegium.web.errors import TooManyRequestsError, UnavailableError
+from collegium.common.chain.safe_web3 import Account
+from collegium.common.web.errors import TooManyRequestsError, UnavailableError
 from contracts.digests import format_digest
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Approval, Enrolment, Rotation

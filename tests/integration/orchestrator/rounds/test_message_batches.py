@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from collegium.web.audit_context import AuditAction, AuditContext, audit_as
-from collegium.web.errors import ConflictError, NotAllowedError
+from collegium.common.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.common.web.errors import ConflictError, NotAllowedError
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.messages import Commit
 from orchestrator.audit.queries import AuditFilter

@@ -11,9 +11,9 @@ from ipaddress import ip_network
 import httpx
 import pytest
 
-from collegium.web import connections
-from collegium.web.connections import Connections
-from collegium.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
+from collegium.common.web import connections
+from collegium.common.web.connections import Connections
+from collegium.common.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.web import authorization
 from orchestrator.web.access.api_limits import Throttle

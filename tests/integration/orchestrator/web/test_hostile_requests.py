@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from collegium.web.problems import Problem
+from collegium.common.web.problems import Problem
 from tests.support.databases import Databases, all_rows
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.paths import REPOSITORY

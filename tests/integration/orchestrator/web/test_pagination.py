@@ -10,7 +10,7 @@ import pytest
 from eth_utils.address import to_checksum_address
 from sqlalchemy import select
 
-from collegium.web.pagination import MAX_ITEMS, derive_list_id
+from collegium.common.web.pagination import MAX_ITEMS, derive_list_id
 from contracts.audit.log import AuditEntry
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase

@@ -12,12 +12,17 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.web import body_limits, rate_limiter
-from collegium.web.addresses import normalize_address
-from collegium.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES, BODY_LIMIT_BYTES
-from collegium.web.errors import TooManyRequestsError
-from collegium.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
-from collegium.web.rate_limiter import RateLimiter
+from collegium.common.web import body_limits, rate_limiter
+from collegium.common.web.addresses import normalize_address
+from collegium.common.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES, BODY_LIMIT_BYTES
+from collegium.common.web.errors import TooManyRequestsError
+from collegium.common.web.header_limits import (
+    HEADERS_LIMIT_BYTES,
+    MAX_HEADERS,
+    MAX_PARAMETERS,
+    URL_LIMIT_BYTES,
+)
+from collegium.common.web.rate_limiter import RateLimiter
 from orchestrator.app import create_app
 from orchestrator.artifacts import downloads
 from orchestrator.chain.projection.lookups import require_task

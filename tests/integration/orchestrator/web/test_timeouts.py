@@ -16,7 +16,7 @@ import httpx
 import pytest
 from fastapi import FastAPI
 
-from collegium.web.errors import NotFoundError
+from collegium.common.web.errors import NotFoundError
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.database import UnitOfWork
 from orchestrator.events import feed

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.notifications.notifier import INTERVAL_S
+from collegium.common.notifications.notifier import INTERVAL_S
 from orchestrator.worker.notifications import HubNotifications
 from orchestrator.worker.waits import WaitTracker
 from tests.integration.orchestrator.governance.test_enrolment import invite, statement

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
-from collegium.database.engine import open_engine
-from collegium.web.errors import ConflictError
+from collegium.common.database.engine import open_engine
+from collegium.common.web.errors import ConflictError
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository

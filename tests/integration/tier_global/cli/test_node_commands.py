@@ -18,7 +18,7 @@ import pytest
 from eth_account import Account
 from typer.testing import CliRunner
 
-from collegium.system.files import write_private
+from collegium.common.system.files import write_private
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
@@ -269,7 +269,7 @@ def test_fetch_downloads_the_adapter_recorded_on_chain(
     world, out = operator.world, tmp_path / "at home"
     task = world.create_task(gate=ZERO_ADDRESS)
     # The fake hub has no sign-in.
-    monkeypatch.setattr("tier_global.cli.hub_link.request_token", lambda *_: TOKEN_TEXT)
+    monkeypatch.setattr("tier_global.node.hub_link.request_token", lambda *_: TOKEN_TEXT)
     config = set_settings(operator.config, hub_url=operator.url)
     fetch = ["fetch", "--config", str(config), "--task", str(task), "--out", str(out)]
     assert "is final yet" in run.invoke(app, fetch).stderr
@@ -288,7 +288,7 @@ def test_fetch_refuses_a_forged_model_and_status_says_why(
 ) -> None:
     world, out = operator.world, tmp_path / "model"
     task = world.create_task(gate=ZERO_ADDRESS)
-    monkeypatch.setattr("tier_global.cli.hub_link.request_token", lambda *_: TOKEN_TEXT)
+    monkeypatch.setattr("tier_global.node.hub_link.request_token", lambda *_: TOKEN_TEXT)
     options = ["--config", str(set_settings(operator.config, hub_url=operator.url)), "--json"]
     world.play_round(
         task, Script(attested=dict.fromkeys(world.nodes, world.store(default_adapter(ZERO_ADDRESS, 1))))
@@ -308,7 +308,7 @@ def test_message_dropped_by_the_hub_is_not_reported_as_success(
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
     assert operator.run("approve", "--task", task)[0] == 0
     monkeypatch.setattr(HttpHub, "submit", lambda *_: sys.stderr.write("DROPPED"))
-    monkeypatch.setattr("tier_global.cli.membership.CONFIRMATION_TIMEOUT_S", 0.0, raising=False)
+    monkeypatch.setattr("tier_global.daemon.membership.CONFIRMATION_TIMEOUT_S", 0.0, raising=False)
 
     for command in (
         ("rotate", "--new-key-file", str(operator.folder / "new.key")),

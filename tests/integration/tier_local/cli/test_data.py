@@ -13,7 +13,7 @@ import pytest
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
 from deploy.demo import random_llama
-from tier_local.tasks.task import Task
+from tier_local.learning.tasks.task import Task
 
 pytestmark = pytest.mark.slow
 

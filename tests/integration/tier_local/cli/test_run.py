@@ -25,15 +25,15 @@ from deploy.demo import random_llama
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tier_local.cli import run as cli
-from tier_local.data.records import read_records
-from tier_local.errors import InvalidInputError
-from tier_local.kinds import load_kind
-from tier_local.kinds.language.encoding import Encoder
-from tier_local.models import model_cache
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.run import Run
-from tier_local.tasks.task import Task
-from tier_local.training.learner import Learner
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.records import read_records
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.language.encoding import Encoder
+from tier_local.learning.models import model_cache
+from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.learning.run import Run
+from tier_local.learning.tasks.task import Task
+from tier_local.learning.training.learner import Learner
 
 pytestmark = pytest.mark.slow
 

@@ -9,11 +9,15 @@ import pytest
 
 from contracts.task.data import ChatData
 from deploy.demo import random_llama
-from tests.integration.collegium.machine.test_backup import run
+from tests.integration.collegium.common.machine.test_backup import run
 from tests.support.local_world import run as run_process
 from tests.support.node_settings import write_hospital_settings
 from tests.support.operator_api import open_client
-from tier_local.data.records import (
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.files import read_spec
+from tier_local.hospital.api import API
+from tier_local.hospital.operations import Hospital
+from tier_local.learning.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
     TRAINING_FILE,
@@ -21,11 +25,7 @@ from tier_local.data.records import (
     Record,
     read_records_by_line,
 )
-from tier_local.errors import PolicyRefusalError
-from tier_local.hospital.api import API
-from tier_local.hospital.operations import Hospital
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.runners.commands import read_spec
+from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.site.policy.consent import RoundInfo, open_ledger
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.vote_groups import select_records

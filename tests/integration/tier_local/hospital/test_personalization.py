@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 import collegium
-from collegium.cli.output import CommandError
-from collegium.machine.api import jobs
-from collegium.machine.api.store import Scope
+from collegium.common.cli.output import CommandError
+from collegium.common.machine.api import jobs
+from collegium.common.machine.api.store import Scope
 from contracts.digests import file_digest, sha256_digest
 from deploy.demo import random_llama
 from tests.support import kind_data
@@ -26,15 +26,15 @@ from tests.support.node_settings import set_settings
 from tests.support.operator_api import authorize, open_client
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import build_final_model, changed
-from tier_local.data.records import RECORD_FILES, count_lines
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import is_failure
 from tier_local.hospital.api import API
 from tier_local.hospital.datasets import Registration
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site
-from tier_local.messages import is_failure
-from tier_local.rules import Rule
-from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.learning.data.records import RECORD_FILES, count_lines
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.final_models import FINAL_MODELS_FOLDER
 from tier_local.site.policy.approval import build_grant, store_offered_task
 from tier_local.site.policy.egress import LOG_FILE
@@ -50,7 +50,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
 
 @pytest.fixture(autouse=True)
 def few_resamples(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 30)
+    monkeypatch.setattr("tier_local.learning.evaluation.intervals.RESAMPLES", 30)
 
 
 @pytest.fixture

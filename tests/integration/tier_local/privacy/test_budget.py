@@ -8,22 +8,22 @@ from typing import Any
 import pytest
 
 from contracts.job import JobKind
-from tests.integration.collegium.machine.test_backup import back_up, restore
+from tests.integration.collegium.common.machine.test_backup import back_up, restore
 from tests.support.devices import run_doctor
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import UpdateReply
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site, resume_site
-from tier_local.messages import UpdateReply
-from tier_local.rules import Rule
+from tier_local.learning.training.learner import Learner
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import approve_task
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, lock_egress_log, read_rows, select_events
-from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

@@ -19,11 +19,11 @@ from tests.support.kind_data import Rows
 from tests.support.local_policies import with_privacy
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
-from tier_local.errors import InvalidInputError
-from tier_local.kinds.module import ArrayExample
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.kinds.module import ArrayExample
+from tier_local.learning.tasks.check import load_records
+from tier_local.learning.training.learner import Learner
 from tier_local.privacy import votes
-from tier_local.tasks.check import load_records
-from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 TABLE, SURVIVAL = "tabular-classification", "tabular-survival"

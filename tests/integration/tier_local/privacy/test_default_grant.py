@@ -15,7 +15,7 @@ from deploy.consortium.partition import write_partition
 from tests.integration.tier_local.privacy.test_initial_adapter import approve, replace_start
 from tests.support.kind_data import make_table
 from tests.support.kind_tasks import Site
-from tier_local.errors import JobFailedError
+from tier_local.common.errors import JobFailedError
 from tier_local.site.policy.egress import PrivacyEvent, TrainingEvent, read_rows, select_events
 from tier_local.site.simulated import ApprovalOptions
 

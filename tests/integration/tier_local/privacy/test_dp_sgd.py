@@ -13,7 +13,7 @@ import transformers
 from opacus import GradSampleModule
 from opacus.optimizers import DPOptimizer
 
-from tests.integration.tier_local.kinds.test_builtin_kinds import CASES as KINDS
+from tests.integration.tier_local.learning.kinds.test_builtin_kinds import CASES as KINDS
 from tests.support import kind_data
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS
@@ -21,18 +21,18 @@ from tests.support.kind_tasks import DraftedTask
 from tests.support.local_policies import make_private
 from tests.support.task_specs import changed
 from tests.support.workers import LORA, ignore
-from tier_local.kinds import load_kind
-from tier_local.kinds.language.encoding import Example
-from tier_local.kinds.module import ArrayExample
-from tier_local.models import model_cache
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.kinds.module import ArrayExample
+from tier_local.learning.models import model_cache
+from tier_local.learning.tasks.check import load_records
+from tier_local.learning.training import dp_sgd
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.label_offsets import with_offsets
+from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.task_model import AnyExample
 from tier_local.privacy.accounting import calibrate
 from tier_local.privacy.attacks import bound_epsilon
-from tier_local.tasks.check import load_records
-from tier_local.training import dp_sgd
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.label_offsets import with_offsets
-from tier_local.training.learner import Learner
-from tier_local.training.task_model import AnyExample
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 CLIP_NORM = 1e-4

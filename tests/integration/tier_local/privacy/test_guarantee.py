@@ -14,7 +14,7 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from tests.support.local_policies import with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
-from tier_local.training import dp_sgd
+from tier_local.learning.training import dp_sgd
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PATIENTS, RECORDS_PER_PATIENT, STEPS = 20, 3, 30

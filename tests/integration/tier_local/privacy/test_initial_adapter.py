@@ -19,14 +19,14 @@ from tests.support.one_hospital import run_request
 from tests.support.operator_api import open_client
 from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.task_specs import changed
+from tier_local.common.rules import Rule
 from tier_local.hospital.api import API
-from tier_local.rules import Rule
-from tier_local.runners.hospital_checks import _check_in_sandbox
+from tier_local.hospital.doctor import _check_in_sandbox
+from tier_local.learning.tasks.task import Task
 from tier_local.site.policy.approval import approve_task, build_grant, set_plugin_approval, store_offered_task
 from tier_local.site.policy.egress import PrivacyEvent, TrainingEvent, read_rows
 from tier_local.site.settings import SiteFile
 from tier_local.site.weights import RECOMPUTED_FOLDER, is_own_start
-from tier_local.tasks.task import Task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 Change = Callable[[str, np.ndarray], np.ndarray]

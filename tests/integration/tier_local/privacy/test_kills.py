@@ -18,11 +18,11 @@ from tests.support.local_policies import PRIVACY_LIMITS, make_private
 from tests.support.local_world import make_world
 from tests.support.paths import REPOSITORY
 from tests.support.training_site import TrainingSite
+from tier_local.learning.training import dp_sgd
+from tier_local.learning.training.training_state import CheckpointTimer
 from tier_local.privacy.noise import sample_gaussian
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, read_rows, verify_log
-from tier_local.training import dp_sgd
-from tier_local.training.training_state import CheckpointTimer
 
 KILLS = 50
 _SYSTEM_CALLS = (os.write, os.fsync, os.replace, os.urandom)

@@ -11,12 +11,12 @@ from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_world import draft, make_world
 from tests.support.one_hospital import CHAT
 from tests.support.replies import decode_refusal_rule, decode_success
-from tier_local.data.records import Message, Record
-from tier_local.evaluation.leakage_audit import LeakageAudit
-from tier_local.rules import Rule
-from tier_local.runners.commands import read_spec
+from tier_local.common.files import read_spec
+from tier_local.common.rules import Rule
+from tier_local.learning.data.records import Message, Record
+from tier_local.learning.evaluation.leakage_audit import LeakageAudit
+from tier_local.learning.tasks.task import Task
 from tier_local.site.checkpoints import delete_checkpoints
-from tier_local.tasks.task import Task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

@@ -9,11 +9,11 @@ import pytest
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
-from tier_local.errors import InnerRoundError
-from tier_local.rules import Rule
+from tier_local.common.errors import InnerRoundError
+from tier_local.common.rules import Rule
+from tier_local.learning.training import dp_sgd, label_offsets
 from tier_local.site import mechanisms
 from tier_local.site.policy import consent
-from tier_local.training import dp_sgd, label_offsets
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 NOISE = 6.0

@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.kind_data import write_rows
 from tests.support.kind_tasks import Site
-from tier_local.data.records import Message, Record, read_records_by_line
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.learning.data.records import Message, Record, read_records_by_line
 from tier_local.site.policy.consent import LEDGER_FILE, open_ledger
 
 PATIENTS = ("MRN1", "999 000 0018", "7", "MRN4", "MRN5")

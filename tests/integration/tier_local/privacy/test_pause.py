@@ -11,16 +11,16 @@ import anyio
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.machine.api import routing
-from collegium.machine.api.store import ApiStore, Scope
-from tests.integration.collegium.machine.test_backup import run
+from collegium.common.machine.api import routing
+from collegium.common.machine.api.store import ApiStore, Scope
+from tests.integration.collegium.common.machine.test_backup import run
 from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.support.operator_api import authorize, open_client
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.hospital import maintenance
 from tier_local.hospital.api import API
-from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.rules import Rule
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
 from tier_local.site.policy.defaults import OLD_SCHEMA, build_default_policy, write_policy
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 
@@ -39,7 +39,7 @@ def file(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def client(file: Path, monkeypatch: pytest.MonkeyPatch) -> TestClient:
-    monkeypatch.setattr("collegium.database.engine.LOCK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("collegium.common.database.engine.LOCK_TIMEOUT_S", 0.1)
     return open_client(API, file)
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.plugins import lock_wheel, make_wheel
-from tier_local.errors import InvalidInputError, JobFailedError
-from tier_local.plugins.authoring import build_wheel, create_project
-from tier_local.plugins.review import review_plugin
-from tier_local.plugins.store import install_plugin, parse_wheel
+from tier_local.common.errors import InvalidInputError, JobFailedError
+from tier_local.learning.plugins.authoring import build_wheel, create_project
+from tier_local.learning.plugins.review import review_plugin
+from tier_local.learning.plugins.store import install_plugin, parse_wheel
 
 LOCK = "own-1.dist-info/requirements.lock"
 

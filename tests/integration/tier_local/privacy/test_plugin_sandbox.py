@@ -22,17 +22,17 @@ from tests.support.plugins import make_kind_wheel, make_wheel
 from tests.support.processes import read_command_line
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
-from tier_local.data.records import Record
-from tier_local.errors import InnerRoundError, InvalidInputError, PluginError
+from tier_local.common.errors import InnerRoundError, InvalidInputError, PluginError
+from tier_local.exchange.messages import is_failure
 from tier_local.hospital.operations import Hospital
-from tier_local.kinds import load_kind
-from tier_local.kinds.base import ExportOptions
-from tier_local.messages import is_failure
-from tier_local.plugins.store import find_kind_plugin, install_plugin
-from tier_local.tasks.task import Task
-from tier_local.training import dp_sgd
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.learner import Learner
+from tier_local.learning.data.records import Record
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.base import ExportOptions
+from tier_local.learning.plugins.store import find_kind_plugin, install_plugin
+from tier_local.learning.tasks.task import Task
+from tier_local.learning.training import dp_sgd
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
@@ -60,11 +60,13 @@ def create_task(folder: Path, code: str, draft: dict[str, Any] = DRAFT) -> Task:
 
 def list_kind_processes() -> set[psutil.Process]:
     children = psutil.Process().children(recursive=True)
-    return {each for each in children if "tier_local.kinds.sandboxed.server" in read_command_line(each)}
+    return {
+        each for each in children if "tier_local.learning.kinds.sandboxed.server" in read_command_line(each)
+    }
 
 
 def test_a_kind_reaches_nothing_at_any_stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tier_local.evaluation.intervals.RESAMPLES", 3)
+    monkeypatch.setattr("tier_local.learning.evaluation.intervals.RESAMPLES", 3)
     site, listener = Site(tmp_path / "site"), socket.create_server(("127.0.0.1", 0))
     policy_file, loot = site.hospital.settings.policy_file, tmp_path / "loot"
     secrets = [site.home / each for each in ("records/psychiatry/train.jsonl", "api/token", "kit/client.key")]
@@ -155,7 +157,7 @@ def test_the_sandbox_changes_no_result(tmp_path: Path) -> None:
 
 def test_a_kind_cannot_slip_a_cell_into_a_draft_after_calibration(tmp_path: Path) -> None:
     code = f"""{KIND}
-from tier_local.kinds.module import Drafter, Trial
+from tier_local.learning.kinds.module import Drafter, Trial
 Drafter.try_sample = lambda _, settings, derived, rows, **__: Trial(
     options={{"unit": str(rows[0]["x"])}}, method="full", training={{}}, baseline_nats=1
 )
@@ -198,7 +200,7 @@ HOSTILE = f"""{KIND}
         return model(inputs)
 
 # The kind takes over its process: it turns off clipping and noise there, and forges responses.
-import __main__, numpy as np, tier_local.training.dp_sgd as dp_sgd
+import __main__, numpy as np, tier_local.learning.training.dp_sgd as dp_sgd
 dp_sgd.add_noise = dp_sgd.sum_clipped_gradients = None
 honest = __main__.KindServer.backward
 FORGED = {{

@@ -21,9 +21,9 @@ from tests.support.local_policies import make_private
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
-from tier_local.kinds import load_kind
-from tier_local.training.learner import Learner
-from tier_local.training.parallel import ReplicatedLearner
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.parallel import ReplicatedLearner
 
 RANKS = 2
 

@@ -19,19 +19,19 @@ from tests.support.local_world import draft
 from tests.support.one_hospital import WORD, make_site, make_task, run_request
 from tests.support.replies import decode_failure, decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
-from tier_local.errors import PolicyRefusalError
-from tier_local.kinds import load_kind
-from tier_local.kinds.module import Classifier, ModuleKind, ModuleModel
-from tier_local.kinds.tabular import TabularClassification
-from tier_local.models import model_cache
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.extras.kinds.tabular import TabularClassification
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.module import Classifier, ModuleKind, ModuleModel
+from tier_local.learning.models import model_cache
+from tier_local.learning.tasks.check import check_data
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.label_offsets import compute_offsets
 from tier_local.site import mechanisms
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.egress import read_rows
 from tier_local.site.workers.settings import WorkerSettings
-from tier_local.tasks.check import check_data
-from tier_local.training.error_boundary import ErrorBoundary
-from tier_local.training.label_offsets import compute_offsets
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 JOBS: tuple[JobKind, ...] = ("train", "evaluate", "statistics")

@@ -19,16 +19,16 @@ from tests.support.kind_data import Rows, write_rows
 from tests.support.kind_tasks import Site, run_for_error
 from tests.support.recovery import COLUMNS, KEY, Attacker, Values, list_values, make_patients
 from tests.support.task_specs import changed
-from tier_local import network as networks
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
-from tier_local.errors import SiteRefusalError
+from tier_local.common import network as networks
+from tier_local.common.errors import SiteRefusalError
+from tier_local.common.rules import Rule
+from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.learning.training import dp_sgd
 from tier_local.privacy import votes
 from tier_local.privacy.keys import Identity
-from tier_local.rules import Rule
 from tier_local.runners.commands import JobResult, run_job
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.site.policy.approval import approve_task, build_grant
-from tier_local.training import dp_sgd
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PATIENTS, ROUNDS, TARGETS = 200, 5, 7

@@ -10,9 +10,9 @@ from unittest.mock import patch
 
 import pytest
 
-from collegium.machine.api.store import Scope
-from collegium.system.checks import all_pass
-from tests.integration.collegium.machine import test_backup
+from collegium.common.machine.api.store import Scope
+from collegium.common.system.checks import all_pass
+from tests.integration.collegium.common.machine import test_backup
 from tests.support.dicom_files import make_dicom, write_folder
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
@@ -21,16 +21,16 @@ from tests.support.operator_api import authorize, open_client
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.task_specs import changed
-from tier_local.data.records import hash_record_files, read_records_by_line
+from tier_local.common.network import Network
+from tier_local.common.rules import Rule
 from tier_local.hospital.api import API
-from tier_local.network import Network
+from tier_local.learning.data.records import hash_record_files, read_records_by_line
+from tier_local.learning.tasks.check import write_lines
 from tier_local.privacy.accounting import Usage, compose_tasks
-from tier_local.rules import Rule
 from tier_local.runners.network_checks import network_checks
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
-from tier_local.tasks.check import write_lines
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PILOT_ROWS, PATIENT_ROWS = make_table(100, 1), make_table(100, 2)
@@ -259,7 +259,7 @@ def test_tasks_keep_running_during_and_after_an_interrupted_refresh(site: Site, 
 
     site.join(pilot, "stays", PILOT_ROWS)
     later, options = [*PILOT_ROWS, *PATIENT_ROWS], ("--dataset=stays", "--refresh")
-    with patch("tier_local.tasks.check.write_lines", write_one):
+    with patch("tier_local.learning.tasks.check.write_lines", write_one):
         register(site, later, *options, exit_code=2)
     assert refusal(site, pilot) is None
     register(site, later, *options)
@@ -319,7 +319,7 @@ def test_an_interrupted_registration_has_already_revoked(
         raise OSError
 
     site.join(pilot, "stays")
-    monkeypatch.setattr("tier_local.tasks.check.write_lines", fail)
+    monkeypatch.setattr("tier_local.learning.tasks.check.write_lines", fail)
     register(site, PATIENT_ROWS, "--spec", private.file, "--dataset", "stays", "--revoke-others", exit_code=2)
     assert refusal(site, pilot) is Rule.TASKS
 

@@ -6,13 +6,13 @@ import sys
 
 import pytest
 
-from tests.integration.collegium.machine.test_backup import back_up, restore
+from tests.integration.collegium.common.machine.test_backup import back_up, restore
 from tests.integration.tier_local.privacy.test_budget import approve_variant, site, task, work_anew  # noqa: F401
 from tests.support.kind_tasks import DraftedTask, Site, run
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.hospital.operations import Hospital
-from tier_local.rules import Rule
-from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.egress import ROW_MARKS, read_rows
 from tier_local.site.policy.marks import Marks

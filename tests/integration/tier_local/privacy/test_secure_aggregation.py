@@ -17,9 +17,9 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close
 from tests.support.world_network import WorldNetwork
-from tier_local.data.records import read_records_by_line
-from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
-from tier_local.messages import (
+from tier_local.common.errors import InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import (
     Evaluate,
     Mask,
     Meta,
@@ -31,16 +31,16 @@ from tier_local.messages import (
     encode_failure,
     encode_request,
 )
+from tier_local.exchange.transfers import publish_chunks
+from tier_local.learning.data.records import read_records_by_line
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession
-from tier_local.rules import Rule
 from tier_local.runners import in_process
 from tier_local.server.sums import MaskedSum
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
 from tier_local.site.settings import SiteFile
-from tier_local.transfers import publish_chunks
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]

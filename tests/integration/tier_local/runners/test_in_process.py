@@ -14,9 +14,9 @@ from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import sha256_digest
 from tests.support.job_commands import run_job_command
 from tests.support.local_world import LocalWorld, draft, make_world, run, start
-from tier_local.network import Network
+from tier_local.common.network import Network
+from tier_local.learning.tasks.task import Task
 from tier_local.runners.network_checks import network_checks
-from tier_local.tasks.task import Task
 
 DEADLINE_SECONDS = 300.0
 

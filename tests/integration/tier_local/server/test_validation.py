@@ -7,24 +7,24 @@ import pytest
 from sklearn.metrics import roc_auc_score
 
 import collegium
-from collegium.system.checks import all_pass
+from collegium.common.system.checks import all_pass
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
-from tier_local.data.rejected import RejectedCounts
-from tier_local.data.split import split_independently
-from tier_local.errors import SiteRefusalError
-from tier_local.kinds import load_kind
-from tier_local.network import Network
+from tier_local.common.errors import SiteRefusalError
+from tier_local.common.network import Network
+from tier_local.common.rules import Rule
+from tier_local.hospital.doctor import _check_records
+from tier_local.learning.data.rejected import RejectedCounts
+from tier_local.learning.data.split import split_independently
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.tasks.check import check_data
 from tier_local.privacy.accounting import Usage, compute_epsilon
-from tier_local.rules import Rule
 from tier_local.runners import commands
-from tier_local.runners.hospital_checks import _check_records
 from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.schema import KILL_SWITCH_FILE
-from tier_local.tasks.check import check_data
 
 ROWS = make_table(400)
 

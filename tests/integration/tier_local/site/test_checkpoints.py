@@ -20,18 +20,18 @@ from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
 from tests.support.waiting import until
 from tests.support.world_network import WorldNetwork
-from tier_local.messages import is_failure
-from tier_local.network import Network
-from tier_local.rules import Rule
+from tier_local.common.network import Network
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import is_failure
+from tier_local.learning.tasks.task import Task
+from tier_local.learning.training import training_state
+from tier_local.learning.training.learner import Learner
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER, MAX_TASKS, delete_checkpoints
 from tier_local.site.policy import budgets
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import read_rows
-from tier_local.tasks.task import Task
-from tier_local.training import training_state
-from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

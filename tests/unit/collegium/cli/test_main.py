@@ -15,9 +15,9 @@ from typer.testing import CliRunner
 
 from collegium.cli import main, plugins
 from collegium.cli.catalog import CATALOG
-from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
-from collegium.cli.output import CommandGroup, list_result
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandGroup, list_result
 from orchestrator.migrations.migrate import migrate
 
 runner = CliRunner()
@@ -141,7 +141,7 @@ def test_the_sandbox_command_passes_its_arguments_on(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(os, "execv", lambda _, arguments: executed.extend(arguments))
     arguments = ["--read", "/srv", "--", "python", "--help"]
     assert runner.invoke(app, ["hospital", "sandbox", *arguments]).exit_code == ExitCode.OK
-    assert executed[-6:] == ["collegium.system.sandbox", *arguments]
+    assert executed[-6:] == ["collegium.common.system.sandbox", *arguments]
 
 
 def test_version_option_prints_the_package_version() -> None:

@@ -13,7 +13,7 @@ import jsonschema_rs
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.errors import HubRejectedError, HubUnavailableError
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from contracts.api.base import ResponseModel
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Approval, Attestation, Commit, Opening, Reveal, Revocation, Rotation

@@ -5,7 +5,7 @@ import json
 import pytest
 from eth_account.messages import encode_typed_data
 
-from collegium.chain.safe_web3 import Account
+from collegium.common.chain.safe_web3 import Account
 from contracts.protocol import governance_actions, views
 from contracts.protocol.governance_actions import (
     GovernanceAction,

@@ -13,7 +13,7 @@ from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
 from contracts.task.draft import Draft
 from tests.support.paths import REPOSITORY
-from tier_local.tasks.task import Task
+from tier_local.learning.tasks.task import Task
 
 PAGE = (REPOSITORY / "docs/reference/task-spec.md").read_text()
 

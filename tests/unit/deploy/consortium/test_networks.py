@@ -7,15 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from collegium.system.settings_file import render_toml
+from collegium.common.system.settings_file import render_toml
 from deploy.consortium.deployed.consortium import DeployedConsortium, InnerMode, build_network_table
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.layout import RunLayout
 from tests.support.consortium import SPEC, create_consortium
 from tests.support.local_policies import make_private, make_spec
-from tier_local.messages import JOB_KIND_LABELS
-from tier_local.network import Network
-from tier_local.rules import Rule
+from tier_local.common.network import Network
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import JOB_KIND_LABELS
 from tier_local.site.policy.schema import Dataset, find_refusals, read_policy
 from tier_local.site.simulated import DEFAULT_APPROVAL, approve_simulated_task, create_simulated_hospital
 

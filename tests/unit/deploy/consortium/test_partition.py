@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from deploy.consortium.partition import Partitioner
-from tier_local.errors import InvalidInputError
+from tier_local.common.errors import InvalidInputError
 
 STRATA = [number // 3 % 2 for number in range(360)]
 PATIENTS = [str(number // 3) for number in range(360)]

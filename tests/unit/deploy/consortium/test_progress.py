@@ -18,7 +18,7 @@ from deploy.consortium.deployed.progress import (
 from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.consortium.layout import RunLayout
 from tests.support.api_examples import A_PROPOSAL, A_VOTE, AN_ATTESTATION, round_with
-from tier_local.report import Progress, Stage
+from tier_local.common.report import Progress, Stage
 
 ROUND: dict[str, Any] = {
     "proposers": ["0x" + digit * 40 for digit in "123"],

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import CommandError
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError
 from deploy.consortium.deployed import hub
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.demo import cli

@@ -9,7 +9,7 @@ import pytest
 
 from deploy.demo.evaluation import BackgroundEvaluator
 from tests.unit.deploy.demo.test_report import make_evaluation
-from tier_local.evaluation.results import BASE, StratumCount
+from tier_local.learning.evaluation.results import BASE, StratumCount
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from matplotlib.image import imread
 
 from deploy.demo.report import plot_learning_curve
 from tests.unit.deploy.demo.test_report import make_evaluation
-from tier_local.evaluation.results import BASE, MetricResult
+from tier_local.learning.evaluation.results import BASE, MetricResult
 
 
 @pytest.mark.parametrize("accuracy", [0.25, None])

@@ -9,7 +9,7 @@ from rich.console import Console
 from contracts.digests import ZERO_DIGEST
 from deploy.consortium.layout import RunLayout
 from deploy.demo.report import RunReport, print_report
-from tier_local.evaluation.results import BASE, Evaluation, MetricResult, Sample
+from tier_local.learning.evaluation.results import BASE, Evaluation, MetricResult, Sample
 
 
 def make_evaluation(model: str, loss_nats: float, accuracy: float | None) -> Evaluation:

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from collegium.cli.output import CommandError
+from collegium.common.cli.output import CommandError
 from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.demo.cli import new_run_folder
 from deploy.demo.profile import TINY
 from deploy.demo.run import DemoOptions, DemoRun
-from tier_local.tasks.task import Task
+from tier_local.learning.tasks.task import Task
 
 
 def test_memory_is_limited_only_during_the_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.database.engine import open_engine
+from collegium.common.database.engine import open_engine
 from contracts.errors import ProtocolError
 from deploy.hub.settings_file import initial_settings, render_settings_file, render_settings_page
 from deploy.hub.units import render_units

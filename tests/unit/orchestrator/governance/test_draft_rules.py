@@ -20,7 +20,7 @@ from orchestrator.governance.drafts.rules import (
 from tests.support.local_policies import PRIVACY, make_private
 from tests.support.orchestrator_rig import DEPLOYMENT, FIRST_BLOCK_UNIX_S, tensors
 from tests.support.task_specs import changed, task_spec
-from tier_global.cli.membership import TaskReview
+from tier_global.daemon.membership import TaskReview
 
 TEMPLATE = task_spec(
     Manifest.from_tensors({f"{name}.weight": tensor for name, tensor in tensors(0.0).items()}),

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from flwr.app import ConfigRecord, RecordDict
 
-from collegium.client.errors import HubUnavailableError
+from collegium.common.hub_errors import HubUnavailableError
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.protocol.absence import AbsenceReason
@@ -23,6 +23,7 @@ from tests.support.task_specs import changed
 from tier_global.coordinator.coordinator import REPLY_WAIT_S, WORK_WAIT_S
 from tier_global.coordinator.mailbox import Delivery
 from tier_global.errors import InnerJobError, InnerJobRefusedError, RoundOverdueError
+from tier_global.flower.superlink.flower_mailbox import _to_delivery
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
     CommitReply,
@@ -32,7 +33,6 @@ from tier_global.rounds.exchange import (
     TrainReply,
     TrainRequest,
 )
-from tier_global.superlink.flower_mailbox import _to_delivery
 
 
 @pytest.fixture

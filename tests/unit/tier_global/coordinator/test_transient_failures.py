@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from collegium.client.errors import HubRejectedError, HubUnavailableError
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from contracts.protocol.messages import Attestation, Opening, Proposal
 from contracts.protocol.phase import Phase
 from tests.support.global_sim import (

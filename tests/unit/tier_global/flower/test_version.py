@@ -12,12 +12,12 @@ from tests.support.paths import REPOSITORY
 from tier_global.errors import SetupError
 from tier_global.flower.version import SUPPORTED_FLOWER_VERSION, require_supported_flower
 
-PATCHES = sorted((REPOSITORY / "tier_global" / "flower_patches").glob("[a-z]*.py"))
+PATCHES = sorted((REPOSITORY / "tier_global/flower/patches").glob("[a-z]*.py"))
 PATCHED_PROCESSES = (
-    "tier_global.superlink",
-    "tier_global.superlink.daemon",
-    "tier_global.supernode.daemon",
-    "tier_global.supernode.message_process",
+    "tier_global.flower.superlink",
+    "tier_global.flower.superlink.daemon",
+    "tier_global.flower.supernode.daemon",
+    "tier_global.flower.supernode.message_process",
 )
 
 

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from collegium.system.files import try_lock
+from collegium.common.system.files import try_lock
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy

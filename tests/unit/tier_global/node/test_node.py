@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 import collegium
-from collegium.client.errors import HubUnavailableError
+from collegium.common.hub_errors import HubUnavailableError
 from contracts.digests import sha256_digest
 from contracts.job import CANCEL_FILE, Job, JobFiles
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from collegium.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
+from collegium.common.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
 from contracts.digests import sha256_digest
 from tests.support.errors import raises_invalid_adapter
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore

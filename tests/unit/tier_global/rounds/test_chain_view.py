@@ -9,7 +9,7 @@ import pytest
 from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
-from collegium.chain.errors import ChainError, ContractRevertError
+from collegium.common.chain.errors import ChainError, ContractRevertError
 from contracts.protocol.abi import CONTRACT_VERSION, load
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import ChainUnavailableError, NodeRefusalError

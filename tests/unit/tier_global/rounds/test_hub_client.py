@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from collegium.client.errors import HubError, HubRejectedError, HubUnavailableError
+from collegium.common.hub_errors import HubError, HubRejectedError, HubUnavailableError
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Reveal, Revocation, Rotation
 from contracts.protocol.phase import Phase

@@ -11,7 +11,7 @@ import pytest
 from contracts.adapter.manifest import Manifest, TensorSpec
 from tests.support.task_specs import document
 from tier_local.cli.jobs import node_app, parse_named_files
-from tier_local.errors import InvalidInputError
+from tier_local.common.errors import InvalidInputError
 
 
 @pytest.fixture

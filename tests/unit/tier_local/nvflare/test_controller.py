@@ -14,8 +14,10 @@ from nvflare.app_common.abstract.fl_model import FLModel
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
-from tier_local.errors import JobFailedError, PolicyRefusalError
-from tier_local.messages import (
+from tier_local.common.errors import JobFailedError, PolicyRefusalError
+from tier_local.common.network import Roster
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import (
     AcceptanceReply,
     Failure,
     InnerRound,
@@ -26,9 +28,7 @@ from tier_local.messages import (
     encode_failure,
     encode_reply,
 )
-from tier_local.network import Roster
 from tier_local.nvflare.controller import InnerRoundController
-from tier_local.rules import Rule
 from tier_local.server.dispatcher import SubmittedJob
 from tier_local.server.outcome import Outcome
 from tier_local.server.participants import Delivery

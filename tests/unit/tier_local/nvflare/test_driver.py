@@ -7,7 +7,7 @@ from nvflare.fuel.f3 import communicator
 from nvflare.fuel.f3.drivers.tcp_driver import TcpDriver
 
 from tier_local.nvflare.driver import register_driver
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, Role
 
 
 @pytest.fixture(autouse=True)

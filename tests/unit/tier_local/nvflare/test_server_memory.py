@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.tier_local.provisioning.test_kit import make_kit
-from tier_local.provisioning.kit import Role
-from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT
-from tier_local.runners.participant import build_environment
+from tests.unit.tier_local.nvflare.provisioning.test_kit import make_kit
+from tier_local.nvflare.provisioning.kit import Role
+from tier_local.nvflare.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT
+from tier_local.nvflare.runners.participant import build_environment
 from tier_local.site.settings import SiteFile
 
 _GARBAGE = """

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.system.patching import require_version
+from collegium.common.system.patching import require_version
 from tests.support.paths import REPOSITORY
 from tier_local.nvflare import SUPPORTED_NVFLARE_VERSION
 
@@ -59,4 +59,6 @@ def test_only_one_package_imports_nvflare_internals() -> None:
     internal = re.compile(r"^\s*(from|import) nvflare\.(private|fuel\.(?!flare_api))", re.MULTILINE)
     root = REPOSITORY / "tier_local"
     files = {file.relative_to(root) for file in root.rglob("*.py") if internal.search(file.read_text())}
-    assert {str(file) for file in files if file.parts[0] != "nvflare"} == {"plugins/runtime/client_api.py"}
+    assert {str(file) for file in files if file.parts[0] != "nvflare"} == {
+        "learning/plugins/runtime/client_api.py"
+    }

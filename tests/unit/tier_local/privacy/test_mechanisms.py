@@ -14,8 +14,8 @@ from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.privacy import DifferentialPrivacy
 from tests.support.local_policies import PRIVACY, make_private, make_spec
-from tier_local.data.identifiers import count_identifiers, load_detector
-from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
+from tier_local.learning.data.identifiers import count_identifiers, load_detector
 from tier_local.privacy import attacks, votes
 from tier_local.privacy.accounting import Usage, calibrate, compose_tasks, compute_epsilon
 from tier_local.privacy.keys import Identity

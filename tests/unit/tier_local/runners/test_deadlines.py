@@ -8,8 +8,8 @@ import pytest
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
-from tier_local.errors import DeadlineExceededError
-from tier_local.network import Network, Site
+from tier_local.common.errors import DeadlineExceededError
+from tier_local.common.network import Network, Site
 from tier_local.runners.commands import run_job
 
 NETWORK = Network(name="aurora", sites=(Site(name="one"),), environment="production", admin_kit=Path("kit"))

@@ -12,8 +12,8 @@ from contracts.api.status import SiteHeartbeat
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
-from tier_local.errors import JobFailedError
-from tier_local.network import Roster
+from tier_local.common.errors import JobFailedError
+from tier_local.common.network import Roster
 from tier_local.server.dispatcher import (
     MAX_STANDING_JOBS,
     MAX_STORED_JOBS,

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from collegium.cli.exit_codes import ExitCode
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
@@ -20,8 +20,9 @@ from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.aggregation.fedavg import federated_average
-from tier_local.errors import InvalidInputError
-from tier_local.messages import (
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.network import Roster
+from tier_local.exchange.messages import (
     AcceptanceReply,
     Failure,
     FileReference,
@@ -32,10 +33,9 @@ from tier_local.messages import (
     UpdateReply,
     VoteReply,
 )
-from tier_local.network import Roster
+from tier_local.learning.training.scoring import StratumSums
 from tier_local.server.participants import Delivery
 from tier_local.server.replies import ReplyReader, StoredAdapter
-from tier_local.training.scoring import StratumSums
 
 SPEC = make_spec()
 SUMS = LossSums.from_stratum_sums(StratumSums.zeros(len(SPEC.data.labels)))

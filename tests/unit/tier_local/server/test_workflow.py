@@ -13,21 +13,21 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import PARENT, Job
 from contracts.task.data import get_strata
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
-from tier_local.errors import (
+from tier_local.common.errors import (
     InnerRoundError,
     InvalidInputError,
     JobFailedError,
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.messages import Failure, LossSums, TrainingMetrics, VoteReply
-from tier_local.network import Roster
-from tier_local.rules import Rule
+from tier_local.common.network import Roster
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import Failure, LossSums, TrainingMetrics, VoteReply
+from tier_local.learning.training.scoring import StratumSums
 from tier_local.server.outcome import Outcome
 from tier_local.server.participants import Delivery
 from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
-from tier_local.training.scoring import StratumSums
 
 REFUSAL = PolicyRefusalError(Rule.HOURS, "it is 17:03")
 SHIFTS = {"a": 0, "b": 3, "c": 9}

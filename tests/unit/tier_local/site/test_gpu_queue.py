@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tier_local.errors import InnerRoundError
+from tier_local.common.errors import InnerRoundError
 from tier_local.site import doctor
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.idle import IdleTimer

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from collegium.cli.output import CommandError
-from collegium.machine.errors import NotFoundError
-from collegium.notifications.notices import list_task_notices
+from collegium.common.cli.output import CommandError
+from collegium.common.machine.errors import NotFoundError
+from collegium.common.notifications.notices import list_task_notices
 from contracts.api.lifecycle import MAX_TASKS, Offer, OfferList, Participation, Wait
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
@@ -19,8 +19,8 @@ from tests.support.task_specs import changed, task_spec
 from tier_local.hospital.news import list_task_news
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site
-from tier_local.models.model_cache import model_path
-from tier_local.provisioning.hospital import init_hospital, render_settings
+from tier_local.learning.models.model_cache import model_path
+from tier_local.nvflare.provisioning.hospital import init_hospital, render_settings
 from tier_local.server.offer_board import MAX_NODE_SILENCE_S, OfferBoard
 from tier_local.site.final_models import FINAL_MODELS_FOLDER
 from tier_local.site.offers import MAX_SILENCE_S, MAX_TEMPLATES, Inbox

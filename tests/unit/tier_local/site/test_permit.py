@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from collegium.cli.exit_codes import ExitCode
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
@@ -32,9 +32,11 @@ from tests.support.local_policies import (
 from tests.support.paths import REPOSITORY
 from tests.support.replies import decode_failure, decode_refusal_rule, decode_success
 from tests.support.site_requests import build_request
-from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.messages import Meta
-from tier_local.rules import Rule
+from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import Meta
+from tier_local.exchange.transfers import fetch_adapter
+from tier_local.learning.training.scoring import StratumSums
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import resources
 from tier_local.site.policy.consent import open_ledger
@@ -52,8 +54,6 @@ from tier_local.site.records import RecordCache, RecordStore
 from tier_local.site.results import Acceptance, Average, Update, Vote
 from tier_local.site.scope import CLOCK_TOLERANCE_S, Scope
 from tier_local.site.simulated import find_opt_ins
-from tier_local.training.scoring import StratumSums
-from tier_local.transfers import fetch_adapter
 
 PARENT = make_tensors(1)
 DAY_S = 86_400
@@ -536,11 +536,11 @@ def read_product() -> dict[str, str]:
     }
 
 
-READERS = {"data/records", "site/records"}
+READERS = {"learning/data/records", "site/records"}
 # These read a file that the user names in the command, or the data of the user's simulation.
 USER_FILE_READERS = {
-    "tasks/check",
-    "kinds/language/public_init",
+    "learning/tasks/check",
+    "learning/kinds/language/public_init",
     "hospital/cli",
     "hospital/privacy_cli",
     "deploy/consortium/baselines",
@@ -553,9 +553,9 @@ USER_FILE_READERS = {
 FILE_MANAGERS = {
     "cli/task",
     "hospital/operations",
-    "provisioning/hospital",
-    "runners/hospital_checks",
-    "runners/sandbox_profiles",
+    "nvflare/provisioning/hospital",
+    "hospital/doctor",
+    "nvflare/runners/sandbox_profiles",
     "deploy/consortium/partition",
     "deploy/consortium/simulation",
 }
@@ -571,10 +571,13 @@ FILE_MANAGERS = {
         (r"\b((TRAINING|HELDOUT|TEST)_FILE|RECORD_FILES)\b", READERS | USER_FILE_READERS | FILE_MANAGERS),
         (r"\bRecordStore\b", {"site/records", "site/permit", "site/mechanisms"}),
         (r"Released\(|Permit\(|\.is_admitted ?=|\bis_admitted=", {"site/permit"}),
-        (r"\bencode_(reply|failure)\b", {"messages", "site/permit"}),
-        (r"publish_chunks|transport\.publish\(", {"transfers", "site/permit", "server/participants"}),
-        (r"\bLocalWork\b", {"site/permit", "site/doctor", "personalization", "hospital/operations"}),
-        (r"\bInventory\b", {"site/permit", "runners/hospital_checks", "hospital/operations"}),
+        (r"\bencode_(reply|failure)\b", {"exchange/messages", "site/permit"}),
+        (
+            r"publish_chunks|transport\.publish\(",
+            {"exchange/transfers", "site/permit", "server/participants"},
+        ),
+        (r"\bLocalWork\b", {"site/permit", "site/doctor", "hospital/personalization", "hospital/operations"}),
+        (r"\bInventory\b", {"site/permit", "hospital/doctor", "hospital/operations"}),
     ],
 )
 def test_no_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tier_local.learning.training.token_budget import TokenBudget
 from tier_local.site.trial import select_largest_passes
-from tier_local.training.token_budget import TokenBudget
 
 
 @pytest.mark.parametrize(

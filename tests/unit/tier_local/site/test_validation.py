@@ -11,9 +11,9 @@ from sklearn.metrics import roc_auc_score
 from contracts.validation.results import CohortResult
 from contracts.validation.risks import Recalibration, RiskTable
 from contracts.validation.statistics import ValidationStatistics
-from tier_local.data.records import Record
-from tier_local.kinds import load_kind
-from tier_local.kinds.sample import parse_data
+from tier_local.learning.data.records import Record
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.sample import parse_data
 from tier_local.site import validation
 from tier_local.site.validation import ScoredRecord, summarize_in_groups, summarize_privately
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.transactions import FeeEstimate, Fees
+from collegium.common.chain.transactions import FeeEstimate, Fees
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.rules import Intent, replacement_fees

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.errors import NonceUsedError
-from collegium.chain.transactions import SignedTransaction
-from collegium.web.errors import ConflictError
+from collegium.common.chain.errors import NonceUsedError
+from collegium.common.chain.transactions import SignedTransaction
+from collegium.common.web.errors import ConflictError
 from contracts.api.ledger import IntentStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.events import Approved, TaskCreated, TaskPauseChanged

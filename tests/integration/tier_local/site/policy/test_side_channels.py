@@ -23,22 +23,22 @@ from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
-from tier_local.data.records import Message, Record, read_records
-from tier_local.kinds import load_kind
-from tier_local.kinds.language.encoding import Encoder
-from tier_local.messages import Meta, encode_request
-from tier_local.models import model_cache
-from tier_local.models.language_model import load_model
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.rules import Rule
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import Meta, encode_request
+from tier_local.exchange.transfers import publish_chunks
+from tier_local.learning.data.records import Message, Record, read_records
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.kinds.language.encoding import Encoder
+from tier_local.learning.models import model_cache
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.learning.training.label_offsets import with_offsets
+from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.scoring import MAX_LOSS_NATS
 from tier_local.site import handlers
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.settings import SiteFile
-from tier_local.training.label_offsets import with_offsets
-from tier_local.training.learner import Learner
-from tier_local.training.scoring import MAX_LOSS_NATS
-from tier_local.transfers import publish_chunks
 
 TRIGGER = "q"
 """A letter that ``write_records`` never uses."""

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from tests.support.local_world import REPOSITORY
-from tier_local.data.records import read_records_by_line
+from tier_local.learning.data.records import read_records_by_line
 from tier_local.site.policy import consent
 
 WORK = """

@@ -12,11 +12,11 @@ from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.local_policies import make_private
 from tests.support.workers import CASES, Comparison, assert_close, find_workers, ignore, start_two_workers
-from tier_local.errors import WorkerError
+from tier_local.common.errors import WorkerError
+from tier_local.learning.training.training_state import TrainingState
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.remote_learner import RemoteLearner
 from tier_local.site.workers.settings import Strategy
-from tier_local.training.training_state import TrainingState
 
 pytestmark = pytest.mark.slow
 both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])

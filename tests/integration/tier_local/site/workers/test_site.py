@@ -13,7 +13,7 @@ from tests.support.one_hospital import make_task, run_request
 from tests.support.replies import decode_refusal_rule
 from tests.support.task_specs import changed
 from tests.support.workers import find_workers, make_hospital_with_workers, wait_until
-from tier_local.rules import Rule
+from tier_local.common.rules import Rule
 from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, serve_launches
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_memory_limit")]

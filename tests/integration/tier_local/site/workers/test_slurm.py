@@ -16,10 +16,10 @@ from tests.support.one_hospital import make_task, run_request
 from tests.support.replies import decode_success
 from tests.support.slurm import list_jobs, run_slurm, slurm_cluster, unavailable_reason
 from tests.support.workers import NO_LIMITS, find_workers, ignore, make_hospital_with_workers, wait_until
-from tier_local.errors import PolicyRefusalError
-from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.rules import Rule
-from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.cache import SiteCache
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, serve_launches

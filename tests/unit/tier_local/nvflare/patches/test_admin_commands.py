@@ -12,7 +12,7 @@ from nvflare.private.admin_defs import Message
 
 from tier_local.nvflare.patches.admin_commands import check_admin_command
 from tier_local.nvflare.patches.message_filter import MessageRefusedError
-from tier_local.provisioning.job_folder import SITE_CONFIG, write_job_folder
+from tier_local.nvflare.provisioning.job_folder import SITE_CONFIG, write_job_folder
 
 JOB = "88d7bf2a-8d43-4bc1-a70c-a5f90cb8f277"
 CONFIG = "config/config_fed_client.json"

@@ -33,7 +33,7 @@ from tier_local.nvflare.patches.inbound_limiter import (
     MAX_PENDING_REQUESTS,
     MAX_UNCHUNKED_BYTES,
 )
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, Role
 
 _CHUNK, _LAST = 1, 2
 _DOWNLOAD_TOPIC = "download_service__:download_service__download"

@@ -22,7 +22,7 @@ from tests.support.nvflare_patches import restore_nvflare
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.nvflare.patches.message_filter import FederationNames, MessageRefusedError, check_message
 from tier_local.nvflare.patches.message_rules import is_listed, render_markdown
-from tier_local.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, Role
 
 SERVER = FederationNames(own="flare.example", server="flare.example")
 SITE = FederationNames(own="two", server="flare.example")

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.system.files import partial_path
+from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.task import TaskSpec
 from tests.support.local_policies import GRANT, make_private, policy_fields
@@ -18,13 +18,13 @@ from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import Meta, decode_heartbeat, encode_request
 from tier_local.hospital.cli import app
+from tier_local.hospital.doctor import hospital_checks
 from tier_local.hospital.maintenance import upgrade
-from tier_local.messages import Meta, decode_heartbeat, encode_request
-from tier_local.provisioning.hospital import HospitalSettings, render_settings
-from tier_local.rules import Rule
-from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.nvflare.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.site.handlers import handle_request
 from tier_local.site.permit import SitePolicy
 from tier_local.site.policy.approval import (

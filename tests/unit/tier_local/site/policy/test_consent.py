@@ -11,10 +11,10 @@ from typer.testing import CliRunner
 from contracts.job import JobKind
 from contracts.task.data import get_strata
 from tests.support.local_policies import Hospital, make_spec, make_tensors, read_texts
-from tier_local.errors import PolicyRefusalError
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.hospital.cli import app
-from tier_local.provisioning.hospital import render_settings
-from tier_local.rules import Rule
+from tier_local.nvflare.provisioning.hospital import render_settings
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.consent import KEY_FILE, LEDGER_FILE
 from tier_local.site.results import Update, Vote

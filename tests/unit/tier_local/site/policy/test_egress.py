@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from collegium.system import files
+from collegium.common.system import files
 from tests.support.local_policies import PARENT_DIGEST
 from tests.support.paths import REPOSITORY
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.site.policy import egress
 from tier_local.site.policy.budgets import (
     count_steps_in_day,

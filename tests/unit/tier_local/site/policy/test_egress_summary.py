@@ -16,10 +16,15 @@ from tests.support.local_policies import (
     make_private,
     make_tensors,
 )
-from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
-from tier_local.messages import AcceptanceReply, Failure, decode_heartbeat, encode_heartbeat
+from tier_local.common.errors import (
+    InnerRoundError,
+    InvalidInputError,
+    ModelNotFoundError,
+    PolicyRefusalError,
+)
+from tier_local.common.rules import Rule
+from tier_local.exchange.messages import AcceptanceReply, Failure, decode_heartbeat, encode_heartbeat
 from tier_local.privacy.accounting import Usage, compute_epsilon
-from tier_local.rules import Rule
 from tier_local.server.outcome import Heartbeats, Outcome
 from tier_local.site.failures import strip_error_details
 from tier_local.site.policy.egress import EgressEvent, read_rows

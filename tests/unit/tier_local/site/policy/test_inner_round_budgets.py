@@ -15,8 +15,8 @@ from tests.support.local_policies import (
     policy_fields,
     read_texts,
 )
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.egress import TrainingEvent, read_rows
 from tier_local.site.policy.schema import read_policy

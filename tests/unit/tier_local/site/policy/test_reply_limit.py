@@ -7,13 +7,13 @@ import pytest
 
 from tests.support.local_policies import Hospital
 from tests.support.replies import decode_refusal_rule
-from tier_local.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.learning.training.scoring import StratumSums
 from tier_local.site.permit import Permit
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.results import Acceptance, Vote
-from tier_local.training.scoring import StratumSums
 
 
 def open_permit(hospital: Hospital) -> Permit:

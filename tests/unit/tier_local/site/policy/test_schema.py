@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from collegium.cli.exit_codes import ExitCode
+from collegium.common.cli.exit_codes import ExitCode
 from contracts.job import JobKind
 from tests.support.local_policies import PRIVACY_LIMITS, make_private, make_spec, policy_fields
 from tests.support.paths import REPOSITORY
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
 from tier_local.site.policy.schema import (
     MAX_POLICY_BYTES,
     AllowedHours,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from contracts.task.data import ChatData, ChoicesData, Data
-from tier_local.data.records import Message, Record
+from tier_local.learning.data.records import Message, Record
 from tier_local.site.policy import consent
 from tier_local.site.policy.vote_groups import select_records
 

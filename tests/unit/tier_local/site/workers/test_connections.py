@@ -13,11 +13,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from collegium.system.sandbox import loopback_ports
-from tier_local import wire
-from tier_local.errors import PolicyRefusalError
-from tier_local.rules import Rule
-from tier_local.runners.environment import build_federation_environment
+from collegium.common.system.sandbox import loopback_ports
+from tier_local.common import wire
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.nvflare.runners.environment import build_federation_environment
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers import group
 from tier_local.site.workers.agent import Ticket, WorkerPlan

@@ -8,10 +8,10 @@ from pydantic import ValidationError
 
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import task_spec
-from tier_local.errors import PolicyRefusalError
-from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.rules import Rule
-from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.rules import Rule
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.workers.settings import WorkerSettings
 
 REQUIRED = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "records"}

@@ -1,0 +1,258 @@
+"""The database of a node's or a hospital's REST API: the hub's tokens and audit log, and jobs."""
+
+import time
+import weakref
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, model_validator
+from sqlalchemy import URL, delete, inspect, select, text
+
+from collegium.common.access.audit_log import AuditLog, AuditLogRow
+from collegium.common.database.unit_of_work import UnitOfWork, connect_database
+from collegium.common.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
+from collegium.common.machine.errors import NotFoundError
+from collegium.common.notifications.tables import SentNotice
+from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
+from collegium.common.system.files import write_private
+from collegium.common.web.audit_context import AuditContext, build_local_context
+from collegium.common.web.keyset import Key, Page
+from collegium.common.web.tokens import require_within_lifetime
+from contracts.api.base import Name, StrictInteger
+from contracts.audit.hash_chain import check_chain
+from contracts.audit.log import AuditEntry, AuditOutcome, AuditRow
+from contracts.digests import sha256_digest
+from contracts.protocol.terms import DAY_S
+
+MAX_WRITE_TOKEN_DAYS = 90
+
+
+class Scope(StrEnum):
+    """The permissions of a token.
+
+    `operate` includes `read`, and `policy` includes all. `review`, at a hospital, includes no other: it reads
+    what the review of a task needs, approves and refuses.
+    """
+
+    READ = "read"
+    OPERATE = "operate"
+    POLICY = "policy"
+    REVIEW = "review"
+
+    def includes(self, other: "Scope") -> bool:
+        """Return whether a token with this scope may do what requires `other`."""
+        return self in (other, Scope.POLICY) or (self, other) == (Scope.OPERATE, Scope.READ)
+
+
+class TokenRequest(BaseModel):
+    """A new token's name, scope and lifetime.
+
+    Only a `read` token may be valid for more than 90 days, or outlive the token that creates it. Without
+    `days`, any other expires with that token.
+    """
+
+    model_config = ConfigDict(extra="forbid")
+
+    name: Annotated[Name, Field(examples=["prometheus"])]
+    scope: Scope
+    days: Annotated[StrictInteger, Field(ge=1, le=3650)] | None = None
+
+    @model_validator(mode="after")
+    def _limit_lifetime(self) -> Self:
+        if self.scope is not Scope.READ and self.days and self.days > MAX_WRITE_TOKEN_DAYS:
+            raise ValueError(f"only a read token may be valid for more than {MAX_WRITE_TOKEN_DAYS} days")
+        return self
+
+
+class Token(BaseModel):
+    """An API token, without its secret."""
+
+    model_config = ConfigDict(from_attributes=True)
+
+    id: int
+    name: str
+    scope: Scope
+    expires_unix_s: int
+
+
+class NewToken(Token):
+    """An API token with its secret, which is shown only once."""
+
+    secret: str
+
+
+class AuditEvent(AuditRow):
+    """A row of the audit log. `detail` has arguments that the URL lacks; `body_digest` is its SHA-256."""
+
+    detail: str | None
+
+
+class AuditCheck(BaseModel):
+    """The state of the audit log's hash chain. It is intact if `problems` is empty."""
+
+    rows: int
+    last_hash: str | None
+    problems: list[str]
+
+
+class JobError(BaseModel):
+    """The reason why a job failed, with a stable `code`. `status` is the HTTP status of such an error."""
+
+    code: str
+    detail: str
+    status: int = 503
+
+
+class Job(BaseModel):
+    """A long operation. Its `id` is the number of the audit row that started it."""
+
+    id: int
+    kind: Annotated[str, Field(examples=["run_doctor"])]
+    state: Literal["running", "succeeded", "failed"] = "running"
+    progress: str | None = None
+    result: Any = None
+    error: JobError | None = None
+
+
+class ApiStore:
+    """A machine's API database, which is created if missing. Safe across threads and processes.
+
+    Args:
+        settings_file: The machine's `node.toml` or `hospital.toml`.
+    """
+
+    def __init__(self, settings_file: Path) -> None:
+        self._settings_file, self.folder = settings_file, settings_file.with_name(API_FOLDER)
+        self.folder.mkdir(mode=0o700, exist_ok=True)
+        self.database = connect_database(URL.create("sqlite", database=str(self.folder / DATABASE_FILE)))
+        weakref.finalize(self, self.database.close)
+        # Without the write lock, so that a locked database can still be read.
+        with self.database.read() as unit:
+            is_current = inspect(unit.connection()).has_table(SentNotice.__tablename__)  # the newest
+        if not is_current:
+            with self.database.write() as unit:
+                create_tables(unit)
+
+    def __reduce__(self) -> tuple[type[Self], tuple[Path]]:
+        return type(self), (self._settings_file,)
+
+    def create_token(self, request: TokenRequest, issuer: Token | None = None) -> NewToken:
+        """Create a token.
+
+        Args:
+            request: Its name, scope and lifetime.
+            issuer: The caller's token, with which the new one is revoked. None on the command line.
+
+        Raises:
+            NotAllowedError: It would outlive the issuer without being read-only.
+            UnauthenticatedError: The issuer has just expired or been revoked.
+        """
+        expires_unix_s = now_unix_s() + (request.days or MAX_WRITE_TOKEN_DAYS) * DAY_S
+        if issuer is not None and request.scope is not Scope.READ:
+            if request.days is None:
+                expires_unix_s = issuer.expires_unix_s
+            require_within_lifetime(expires_unix_s, issuer.expires_unix_s)
+        columns = {"name": request.name, "scope": request.scope, "expires_unix_s": expires_unix_s}
+        with self.database.write() as unit:
+            sources = [unit.get(TokenRow, issuer.id)] if issuer else []
+            issuers = LINEAGE.collect_issuers(unit, sources, now_unix_s())
+            row, secret = TokenRow.issue(unit, now_unix_s(), issuers=issuers, **columns)
+        return NewToken(**dict(Token.model_validate(row)), secret=secret)
+
+    def create_first_token(self) -> None:
+        """Write a `policy` token to `FIRST_TOKEN_FILE`, unless the machine has ever had a token."""
+        with self.database.read() as unit:
+            last_id = unit.scalar(text("SELECT max(seq) FROM sqlite_sequence"))
+        if not last_id:
+            self._write_first_token()
+
+    def reset_tokens(self, action: str) -> None:
+        """Revoke all tokens, write a new one to `FIRST_TOKEN_FILE`, and audit the action that caused it."""
+        with self.database.write() as unit:
+            unit.execute(delete(TokenRow))
+        self._write_first_token()
+        self.audit_command(action)
+
+    def authenticate(self, secret: str) -> Token | None:
+        """Return the token with this secret, unless it is unknown, expired or revoked. Waits for no lock."""
+        with self.database.read() as unit:
+            row = TokenRow.authenticate(unit, [secret], now_unix_s()).get(secret)
+        return Token.model_validate(row) if row else None
+
+    def list_tokens(self) -> list[Token]:
+        """Return the tokens that have not been revoked, oldest first."""
+        with self.database.read() as unit:
+            return [Token.model_validate(row) for row in unit.scalars(select(TokenRow).order_by(TokenRow.id))]
+
+    def revoke_token(self, token_id: int) -> None:
+        """Revoke a token and all that derive from it. Raises `NotFoundError` if it does not exist."""
+        with self.database.write() as unit:
+            if (row := unit.get(TokenRow, token_id)) is None:
+                raise NotFoundError(f"there is no token {token_id}")
+            LINEAGE.revoke(unit, row)
+
+    def audit(self, context: AuditContext, outcome: AuditOutcome, detail: str | None = None) -> int:
+        """Append a row to the audit log, and return its number."""
+        entry = context.entry(outcome, now_unix_s())
+        with self.database.write() as unit:
+            return unit[AuditLog].append(DetailRow.attach(unit, entry, detail)).number
+
+    def audit_command(self, action: str) -> None:
+        """Append a completed action of the machine's own user to the audit log."""
+        self.audit(build_local_context(action), "done")
+
+    def list_events(self, after: Key | None, limit: int) -> Page[AuditEvent]:
+        """Return one page of the audit log, oldest first."""
+        with self.database.read() as unit:
+            return unit.page(select(AuditLogRow), AuditLogRow.number, after, limit).map(
+                lambda row: AuditEvent.model_construct(**dict(row.to_row()), detail=_load_detail(unit, row))
+            )
+
+    def check_audit_log(self) -> AuditCheck:
+        """Find rows of the audit log that were edited, removed or reordered."""
+        with self.database.read() as unit:
+            rows = list(unit[AuditLog].rows(1, unit[AuditLog].last_number()))
+            details = {row.digest: row.text for row in unit.scalars(select(DetailRow))}
+        problems = [each.sentence for each in check_chain(rows)] + [
+            f"the detail of row {row.number} was edited or removed"
+            for row in rows
+            if row.body_digest and sha256_digest(details.get(row.body_digest, "").encode()) != row.body_digest
+        ]
+        return AuditCheck(rows=len(rows), last_hash=rows[-1].hash if rows else None, problems=problems)
+
+    def save_job(self, job: Job) -> None:
+        """Create or update a job. The outcome of a finished job also goes into the audit log."""
+        with self.database.write() as unit:
+            unit.merge(JobRow(job.id, job.model_dump_json()))
+            if job.state != "running" and (start := unit.get(AuditLogRow, job.id)):
+                entry = {name: getattr(start, name) for name in AuditEntry.model_fields}
+                entry |= (
+                    {"outcome": "refused", "reason": job.error.code} if job.error else {"outcome": "done"}
+                )
+                unit[AuditLog].append(AuditEntry(**entry | {"time_unix_s": now_unix_s()}))
+
+    def get_job(self, job_id: int) -> Job:
+        """Return a job. Raises `NotFoundError` if it does not exist."""
+        with self.database.read() as unit:
+            if (row := unit.get(JobRow, job_id)) is None:
+                raise NotFoundError(f"there is no job {job_id}")
+        return Job.model_validate_json(row.job)
+
+    def list_jobs(self) -> list[Job]:
+        """Return all jobs, oldest first."""
+        with self.database.read() as unit:
+            return list(map(Job.model_validate_json, unit.scalars(select(JobRow.job).order_by(JobRow.id))))
+
+    def _write_first_token(self) -> None:
+        token = self.create_token(TokenRequest(name="operator", scope=Scope.POLICY))
+        write_private(self.folder / FIRST_TOKEN_FILE, token.secret)
+
+
+def now_unix_s() -> int:
+    """Return the current Unix time in whole seconds."""
+    return int(time.time())
+
+
+def _load_detail(unit: UnitOfWork, row: AuditLogRow) -> str | None:
+    return unit.scalar(select(DetailRow.text).filter_by(digest=row.body_digest))

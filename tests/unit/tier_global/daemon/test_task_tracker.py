@@ -1,0 +1,187 @@
+"""An operator's decision holds, whenever the node's signature reaches the chain."""
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from collegium.common.system.clock import Clock
+from contracts.api.lifecycle import HospitalReports, NetworkReports, Participation, Wait
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.views import TaskView
+from tests.support.node_settings import set_settings
+from tests.support.protocol_examples import TERMS
+from tests.support.task_specs import task_spec
+from tests.unit.tier_global.node.test_node_files import CONFIG
+from tier_global.daemon import membership, task_starter, task_tracker
+from tier_global.daemon.task_tracker import TaskTracker
+from tier_global.errors import ChainUnavailableError, SetupError
+from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions
+from tier_global.node.hub_link import HubLogin
+
+NETWORK = NetworkReports(sites=("a",), training_sites=("a",), min_sites=1, reports=HospitalReports())
+VIEW = TaskView(TERMS, 1, 0, 0, 0, 0, 0, False, False, ZERO_DIGEST, ())
+
+
+class Node:
+    """A node's tracker, on a chain with one task and without a hub."""
+
+    def __init__(self, folder: Path) -> None:
+        self.config = NodeConfig.load(set_settings(folder / "node.toml", **CONFIG))
+        self.config.state_folder.mkdir(exist_ok=True)
+        self.decisions, self.signed = (
+            Decisions(self.config.file),
+            replace(VIEW, approved=(self.config.address,)),
+        )
+        self.chain, self.network = Mock(read=lambda *_: 1), NETWORK
+        login = HubLogin(Mock(side_effect=SetupError("no hub")), Clock())
+        self.tracker = TaskTracker(self.config, lambda: self.chain, login, lambda *_: self.network, Clock())
+
+    def track(self, read_view: Callable[[int], TaskView]) -> str:
+        self.chain.task = read_view
+        self.tracker.run_once()
+        return self.tracker.tasks[0].decision
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    (node := Node(tmp_path)).decisions.write(1, "approved", TERMS.digest)
+    return node
+
+
+def test_a_signature_just_after_the_chain_was_read_is_no_refusal(node: Node) -> None:
+    assert node.track(lambda _: node.decisions.mark_signed(1) or VIEW) == "approved"
+    assert node.track(Mock(side_effect=ChainUnavailableError("down"))) == "approved"
+    assert node.track(lambda _: node.signed) == "ready"
+    assert node.track(lambda _: VIEW) == "refused"
+
+
+def test_an_old_view_does_not_use_up_a_new_approval(node: Node) -> None:
+    node.decisions.delete(1)
+    node.track(lambda _: node.signed)
+    node.decisions.write(1, "approved", TERMS.digest)
+    node.track(Mock(side_effect=ChainUnavailableError("down")))
+    assert node.track(lambda _: VIEW) == "approved"
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_an_approval_that_the_hub_relays_after_a_refusal_is_revoked(
+    node: Node, is_refused: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_refused:
+        node.decisions.write(1, "refused")
+    node.track(lambda _: node.signed)
+    member = Mock(address=node.config.address, chain=node.chain)
+    monkeypatch.setattr(task_starter, "Member", lambda *_: member)
+    monkeypatch.setattr(task_starter, "connect_hub", Mock())
+    starter = task_starter.TaskStarter(lambda: node.config, Mock(), lambda _, work: work(), Clock())
+    starter.run_once(node.tracker)
+    assert member.revoke.called == is_refused
+
+
+def test_a_finished_task_waits_for_the_hospitals_that_lack_its_model(node: Node) -> None:
+    decisions = {"has": "ready", "lacks": "ready", "refuses": "refused", "silent": "offered"}
+    sites = {
+        name: {TERMS.spec_digest: Participation(decision=each, since_unix_s=1)}
+        for name, each in decisions.items()
+    }
+    node.network = NETWORK.model_copy(update={"sites": tuple(sites), "reports": HospitalReports(sites=sites)})
+    ended = replace(node.signed, ended_unix_s=9, parent_digest="trained")
+    (file := node.config.state_folder / "validations/1/trained.delivered").parent.mkdir(parents=True)
+    file.write_text('["has"]')
+    node.track(lambda _: ended)
+    (task,) = node.tracker.tasks
+    expected = Wait(party="hospital", name="lacks", cause="undelivered", since_unix_s=9)
+    undelivered, outage = task.to_report().waits
+    assert (undelivered, outage.party) == (expected, "hub")
+    assert task.offer.waits == (undelivered, outage)
+    assert node.tracker.awaits_delivery(1)
+
+    node.network = node.network.model_copy(update={"reports": None})
+    node.track(lambda _: ended)
+    *earlier, latest = node.tracker.tasks[0].offer.waits
+    assert (earlier, latest.cause) == ([undelivered, outage], "server_unreachable")
+
+    restarted = Node(node.config.file.parent)
+    restarted.track(Mock(side_effect=ChainUnavailableError("down")))
+    assert [each.party for each in restarted.tracker.tasks[0].offer.waits] == ["hospital", "chain"]
+
+    file.write_text('["has", "lacks"]')
+    node.track(lambda _: ended)
+    (task,) = node.tracker.tasks
+    assert (task.offer.waits, task.hospitals["lacks"].obstacle) == ((), None)
+    assert not node.tracker.awaits_delivery(1)
+
+
+def test_the_hospitals_learn_of_the_operators_refusal_while_the_task_is_open(node: Node) -> None:
+    node.decisions.write(1, "refused")
+    node.track(lambda _: VIEW)
+    assert [(each.party, each.cause) for each in node.tracker.tasks[0].offer.waits] == [
+        ("network", "refused")
+    ]
+    node.track(lambda _: replace(VIEW, ended_unix_s=9))
+    assert node.tracker.tasks[0].offer.waits == ()
+
+
+def test_leaving_ends_an_approval_that_is_not_signed_yet(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.track(lambda _: VIEW)
+    monkeypatch.setattr(membership, "connect_chain", lambda _: node.chain)
+    membership.Member(node.config, Mock()).leave()
+    assert node.track(lambda _: VIEW) == "refused"
+
+
+def test_a_backups_decisions_cause_no_signature(node: Node) -> None:
+    node.decisions.expire()
+    assert node.track(lambda _: VIEW) == "offered"
+    node.decisions.write(1, "refused")
+    node.decisions.expire()
+    assert node.track(lambda _: VIEW) == "refused"
+    node.track(lambda _: node.signed)
+    assert not node.tracker.must_revoke(node.tracker.tasks[0])
+
+
+def connect_hub(node: Node, monkeypatch: pytest.MonkeyPatch, **own: object) -> Mock:
+    """Give the node a hub that shows this as its network's part in every task."""
+    part = Mock(node=node.config.address, **{"reason": None} | own)
+    hub = Mock(lifecycle=lambda _: Mock(waits=(), networks=[part]), task_templates=list)
+    monkeypatch.setattr(HubLogin, "connect", lambda _: hub)
+    monkeypatch.setattr(task_tracker, "download", Mock(side_effect=SetupError("no such file")))
+    return hub
+
+
+@pytest.mark.parametrize(("after_s", "decision"), [(-5, "approved"), (5, "refused")])
+def test_declining_in_the_dashboard_counts_unless_the_approval_is_newer(
+    node: Node, after_s: int, decision: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    approved_unix_s = node.decisions.read(1).since_unix_s
+    connect_hub(node, monkeypatch, reason="no", since_unix_s=approved_unix_s + after_s)
+    monkeypatch.setattr(time, "time", lambda: approved_unix_s + 10)
+    node.track(lambda _: VIEW)
+    assert node.track(lambda _: VIEW) == decision
+    if decision == "refused":
+        with node.decisions.suspend(1):
+            node.track(lambda _: VIEW)
+        assert node.decisions.read(1) is None, "the operator is signing after all"
+        assert node.track(lambda _: node.signed) == "ready"
+        assert not node.tracker.must_revoke(node.tracker.tasks[0])
+
+
+def test_a_broken_spec_shows_only_on_its_own_task(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    hub, spec = connect_hub(node, monkeypatch), task_spec()
+    hub.task_templates = lambda: [Mock(task_template=spec.digest), Mock(asks_for_counts=False)]
+    hub.template_spec = lambda _: spec.canonical_bytes()
+    node.track(lambda _: VIEW)
+    assert ["hub" in {wait.party for wait in each.own_waits} for each in node.tracker.tasks] == [True, False]
+    node.decisions.write(spec.digest, "refused")
+    node.track(lambda _: VIEW)
+    assert (node.tracker.tasks[1].decision, node.tracker.tasks[1].offer.is_over) == ("refused", True)
+
+
+def test_a_failed_signature_keeps_the_stored_approval(node: Node) -> None:
+    with pytest.raises(SetupError), node.decisions.suspend(1):
+        raise SetupError("no hub")
+    assert node.decisions.is_approved(1, TERMS.digest)

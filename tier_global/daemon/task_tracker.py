@@ -1,0 +1,329 @@
+"""A running node's list of tasks, kept in step with the chain, the hub and the network's hospitals."""
+
+import logging
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from http import HTTPStatus
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from collegium.client.artifacts import download
+from collegium.common.hub_errors import HubError
+from collegium.common.system.clock import Clock
+from contracts.api.lifecycle import MAX_TASKS, NetworkReports, Offer, Party, Wait, WaitCause
+from contracts.errors import InvalidTaskSpecError
+from contracts.protocol.views import TaskView
+from contracts.sanitize import sanitize_line
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
+from tier_global.daemon.retries import EXPECTED_ERRORS, describe_error
+from tier_global.daemon.validation import is_settled, read_delivered, select_deliveries
+from tier_global.node.config import NodeConfig
+from tier_global.node.decisions import Decisions, OperatorDecision
+from tier_global.node.hub_link import HubLogin
+from tier_global.node.lifecycle import (
+    TaskList,
+    TrackedTask,
+    assess_delivery,
+    assess_network,
+    describe_task,
+    merge_reports,
+    merge_waits,
+)
+from tier_global.rounds.chain_view import JsonRpcChainView
+
+_TEMPLATES_INTERVAL_S = 60.0
+_MAX_TEMPLATES = 8
+"""The hub alone chooses them, so they must not displace the council's tasks."""
+_REPORTED_CAUSES: tuple[WaitCause, ...] = (
+    "decision",
+    "hospitals_not_ready",
+    "hospitals_refused",
+    "too_few_hospitals",
+    "server_unreachable",
+)
+"""The waits for this network in which the hub only repeats, a little later, what the node has reported."""
+
+log = logging.getLogger("collegium.node")
+
+
+class TaskTracker:
+    """Offers the consortium's tasks and templates to the hospitals, and finds out what each waits for.
+
+    Args:
+        config: The node's settings.
+        connect: Returns the view of the chain.
+        login: Provides the hub's client.
+        offer: `InnerBackend.offer`.
+        clock: The time source.
+
+    Attributes:
+        tasks: The result of the latest `run_once`, open tasks first.
+        failed: The keys of the due tasks for which the node's last attempt failed.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        connect: Callable[[], JsonRpcChainView],
+        login: HubLogin,
+        offer: Callable[[Sequence[Offer], bytes], NetworkReports],
+        clock: Clock,
+    ) -> None:
+        self._config, self._connect, self._login = config, connect, login
+        self._offer, self._clock, self._decisions = offer, clock, Decisions(config.file)
+        stored = TaskList.read(config.state_folder).tasks
+        self.tasks = [each.model_copy(update={"is_due": False}) for each in stored]
+        self.failed: set[int | str] = set()
+        self._views: dict[int, TaskView] = {}
+        self._said: dict[int, OperatorDecision | None] = {}
+        self._specs: dict[str, TaskSpec] = {}
+        self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
+        self._templates_due_s = -math.inf
+        self._hub_waits: dict[int, Sequence[Wait]] = {}
+        self._outages: list[tuple[str | None, Wait]] = []
+        """Each with the digest of the only file that it concerns, if any."""
+        self._logged: dict[str, str] = {}
+
+    def find_spec(self, digest: str) -> TaskSpec | None:
+        """Return the spec of an open task, if the node has downloaded it."""
+        return self._specs.get(digest)
+
+    def must_revoke(self, task: TrackedTask) -> bool:
+        """Return whether an open task's approval has reached the chain after the operator's refusal."""
+        said = self._said.get(task.offer.task or 0)
+        is_signed = task.decision == "ready" and not task.offer.is_over
+        return is_signed and said is not None and said.status == "refused"
+
+    def awaits_delivery(self, task: int) -> bool:
+        """Return whether a hospital that has approved a finished task still lacks its model."""
+        return any(
+            each.key == task and wait.cause == "undelivered" for each in self.tasks for wait in each.own_waits
+        )
+
+    def run_once(self) -> None:
+        """Update the list, give the hospitals the offers, and store it. A party that fails becomes a wait."""
+        self._outages = []
+        with self._reaching("chain", "read the tasks from the chain"):
+            self._read_chain()
+        if self._outages and not self._views:
+            # After a restart, the stored list is all that the node knows.
+            tasks = [each.model_copy(update={"own_waits": ()}) for each in self.tasks]
+        else:
+            with self._reaching("network", "store a decision", "failed"):
+                self._mark_done()
+            self._read_hub()
+            tasks = self._list_tasks()
+        with self._reaching("network", "offer the tasks to the hospitals", "server_unreachable"):
+            self._exchange(tasks)
+        self.tasks = [self._add_waits(each) for each in tasks]
+        with self._reaching("network", "store the list of tasks", "failed"):
+            TaskList(tasks=self.tasks, updated_unix_s=self._now_unix_s).write(self._config.state_folder)
+
+    @property
+    def _now_unix_s(self) -> int:
+        return int(self._clock.now_unix_s())
+
+    @contextmanager
+    def _reaching(
+        self, party: Party, what: str, cause: WaitCause = "not_connected", file: str | None = None
+    ) -> Iterator[None]:
+        try:
+            yield
+            self._logged.pop(what, None)
+        except EXPECTED_ERRORS as error:
+            self._outages.append((file, self._build_wait(party, cause)))
+            self._login.handle_error(error)
+            if self._logged.get(what) != (reason := describe_error(error)):
+                log.warning("could not %s: %s", what, reason)
+                self._logged[what] = reason
+
+    def _build_wait(self, party: Party, cause: WaitCause) -> Wait:
+        name = self._config.network_name if party == "network" else None
+        return Wait(party=party, name=name, cause=cause, since_unix_s=self._now_unix_s)
+
+    def _read_chain(self) -> None:
+        chain = self._connect()
+        for number in range(1, chain.read(int, "Tasks", "taskCount") + 1):
+            if number not in self._views or not is_settled(self._views[number], self._now_unix_s):
+                # In this order: a used-up approval next to an older view would look like a revocation.
+                self._said[number], self._views[number] = self._decisions.read(number), chain.task(number)
+
+    def _mark_done(self) -> None:
+        """Use up the approvals that are on chain, so the node cannot undo a revocation, and end templates."""
+        for number, view in self._select_views():
+            # An old view says nothing about a decision that the operator has made since.
+            if self._config.address in view.approved and self._decisions.read(number) == self._said[number]:
+                self._decisions.mark_signed(number)
+        for each in self.tasks:
+            template = self._specs.get(each.offer.spec_digest) if each.offer.task is None else None
+            if template and not each.offer.is_over and self._has_become_task(template, each.since_unix_s):
+                self._decisions.write(each.key, "done")
+
+    def _read_hub(self) -> None:
+        self._hub_waits = {}
+        with self._reaching("hub", "read the tasks from the hub"):
+            for number, view in self._select_views():
+                if not view.is_over:
+                    self._load_spec(view.terms.spec_digest, partial(self._download, max_bytes=MAX_SPEC_BYTES))
+                # A delivery needs the hub too, so its outage must be noticed.
+                if not view.is_over or self.awaits_delivery(number):
+                    self._read_lifecycle(number, view)
+            if self._clock.monotonic_s() >= self._templates_due_s:
+                self._templates_due_s = self._clock.monotonic_s() + _TEMPLATES_INTERVAL_S
+                self._read_templates()
+
+    def _read_lifecycle(self, task: int, view: TaskView) -> None:
+        """Note the hub's waits, and take over a refusal that the operator has entered in the dashboard."""
+        try:
+            found = self._login.connect().lifecycle(task)
+        except HubError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            # It has not read that block yet.
+            self._hub_waits[task] = [self._build_wait("hub", "working")]
+            return
+        self._hub_waits[task], address = found.waits, self._config.address
+        own = next((each for each in found.networks if each.node == address), None)
+        # Only a refusal has a reason.
+        if own is None or not own.reason or own.since_unix_s is None or address in view.approved:
+            return
+        # A refusal that is dated in the future would overrule later approvals.
+        if own.since_unix_s <= self._now_unix_s:
+            self._decisions.adopt_refusal(task, own.since_unix_s)
+
+    def _read_templates(self) -> None:
+        found = islice(self._login.connect().task_templates(), 1000)
+        listed = [each.task_template for each in found if each.asks_for_counts]
+        over = {each for each in listed if self._decisions.read(each) is not None}
+        self._templates = sorted(listed, key=lambda each: each in over)[:_MAX_TEMPLATES]
+        for digest in set(self._templates) - over:
+            self._load_spec(digest, self._login.connect().template_spec)
+
+    def _load_spec(self, digest: str, fetch: Callable[[str], bytes]) -> None:
+        if digest not in self._specs:
+            # One broken task must not hide the others. Its hospitals never get it, and stay `offered`.
+            with self._reaching("hub", f"load the spec {digest}", "failed", digest):
+                if (spec := TaskSpec.parse(fetch(digest))).digest != digest:
+                    raise InvalidTaskSpecError(f"the hub sent the spec {spec.digest} instead")
+                self._specs[digest] = spec
+
+    def _download(self, digest: str, max_bytes: int) -> bytes:
+        with TemporaryDirectory() as folder:
+            download(self._login.connect(), digest, file := Path(folder, digest), max_bytes)
+            return file.read_bytes()
+
+    def _select_views(self) -> list[tuple[int, TaskView]]:
+        return sorted(self._views.items(), key=lambda each: (each[1].is_over, -each[0]))[:MAX_TASKS]
+
+    def _list_tasks(self) -> list[TrackedTask]:
+        earlier = {each.key: each for each in self.tasks}
+        tasks = [
+            describe_task(number, view, self._config.address, self._said[number])
+            for number, view in self._select_views()
+        ]
+        known = {each.offer.spec_digest for each in tasks}
+        tasks += [
+            self._describe_template(each, earlier.get(each)) for each in self._templates if each not in known
+        ]
+        for each in tasks:
+            if last := earlier.get(each.key):
+                each.name, each.hospitals = last.name, last.hospitals
+            if spec := self._specs.get(each.offer.spec_digest):
+                each.name = sanitize_line(spec.name)
+                each.offer = each.offer.model_copy(update={"plugin_digest": spec.plugin})
+        tasks = sorted(tasks, key=lambda each: each.offer.is_over)[:MAX_TASKS]
+        wanted = {each.offer.spec_digest for each in tasks}
+        self._specs = {digest: spec for digest, spec in self._specs.items() if digest in wanted}
+        return tasks
+
+    def _describe_template(self, digest: str, earlier: TrackedTask | None) -> TrackedTask:
+        said = self._decisions.read(digest)
+        return TrackedTask(
+            offer=Offer(spec_digest=digest, task=None, is_over=said is not None),
+            decision="approved" if said is None else "refused" if said.status == "refused" else "ready",
+            since_unix_s=earlier.since_unix_s if earlier else self._now_unix_s,
+        )
+
+    def _has_become_task(self, template: TaskSpec, since_unix_s: int) -> bool:
+        """Return whether the council has created a task from a template, which ends the need for counts."""
+        return any(
+            spec.initial_adapter_digest == template.initial_adapter_digest
+            and (spec.data.kind, spec.data.columns) == (template.data.kind, template.data.columns)
+            for view in self._views.values()
+            if view.created_unix_s >= since_unix_s and (spec := self._specs.get(view.terms.spec_digest))
+        )
+
+    def _exchange(self, tasks: list[TrackedTask]) -> None:
+        """Send the offers and their files, and replace each task by one with the hospitals' reports."""
+        # The hospitals get the waits that follow from their reports in a second call, if those have changed.
+        sent = {each.key: each.offer.waits for each in self.tasks}
+        offers = [each.offer.model_copy(update={"waits": sent.get(each.key, ())}) for each in tasks]
+        if (network := self._offer(offers, b"")).reports is None:
+            self._outages.append((None, self._build_wait("network", "server_unreachable")))
+        tasks[:] = map(partial(self._assess, network), tasks)
+        wanted = {digest for each in offers for digest in each.files}
+        for digest in wanted.intersection(network.reports.missing_files if network.reports else ()):
+            if file := self._read_file(digest):
+                self._offer(offers, file)
+        if (latest := [self._add_waits(each).offer for each in tasks]) != offers:
+            self._offer(latest, b"")
+
+    def _read_file(self, digest: str) -> bytes | None:
+        if digest in self._specs:
+            return self._specs[digest].canonical_bytes()
+        if digest in (spec.plugin for spec in self._specs.values()):
+            with self._reaching("hub", f"load the plugin {digest}", "failed", digest):
+                return self._download(digest, MAX_PLUGIN_BYTES)
+        return None
+
+    def _assess(self, network: NetworkReports, task: TrackedTask) -> TrackedTask:
+        config, spec = self._config, self._specs.get(task.offer.spec_digest)
+        task = task.model_copy(
+            update={"hospitals": merge_reports(task, network, task.hospitals, self._now_unix_s)}
+        )
+        min_sites = network.min_sites
+        if spec is not None and task.offer.task is not None:
+            min_sites = max(min_sites, spec.training.count_required_sites(len(network.training_sites)))
+        timeout_s = config.decision_timeout_seconds
+        task = assess_network(task, network, config.network_name, min_sites, timeout_s, self._now_unix_s)
+        return task.model_copy(update={"is_due": task.is_due and spec is not None})
+
+    def _add_waits(self, task: TrackedTask) -> TrackedTask:
+        earlier = next((each for each in self.tasks if each.key == task.key), None)
+        if task.offer.is_over:
+            return self._add_final_waits(task, earlier.offer.waits if earlier else ())
+        own = [*task.own_waits, *self._list_outages(task)]
+        if task.is_due or self.must_revoke(task):
+            own.append(self._build_wait("network", "failed" if task.key in self.failed else "working"))
+        own_waits = merge_waits(own, earlier.own_waits if earlier else ())
+        others = [
+            each
+            for each in self._hub_waits.get(task.offer.task or 0, ())
+            if each.party != "hospital"
+            and (each.name != self._config.network_name or each.cause not in _REPORTED_CAUSES)
+        ]
+        offer = task.offer.model_copy(update={"waits": merge_waits([*own_waits, *others])})
+        return task.model_copy(update={"offer": offer, "own_waits": own_waits})
+
+    def _add_final_waits(self, task: TrackedTask, earlier: Sequence[Wait]) -> TrackedTask:
+        """Add why a task that is over for this network has brought a hospital no model."""
+        config, number = self._config, task.offer.task or 0
+        waits: Sequence[Wait] = ()
+        if (view := self._views.get(number)) is None:
+            waits = [each for each in earlier if each.cause in ("refused", "undelivered")]
+        elif task.decision == "refused" and not view.is_over:
+            waits = [self._build_wait("network", "refused")]
+        elif config.delivers_models and number in select_deliveries(self._views, config.address):
+            task = assess_delivery(task, read_delivered(config, number, view), view.ended_unix_s)
+            waits = task.own_waits
+        is_undelivered = any(each.cause == "undelivered" for each in waits)
+        waits = merge_waits([*waits, *self._list_outages(task)] if is_undelivered else waits, earlier)
+        offer = task.offer.model_copy(update={"waits": waits})
+        return task.model_copy(update={"offer": offer, "own_waits": waits if is_undelivered else ()})
+
+    def _list_outages(self, task: TrackedTask) -> list[Wait]:
+        return [wait for file, wait in self._outages if file in (None, *task.offer.files)]

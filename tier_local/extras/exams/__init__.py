@@ -1,0 +1,1 @@
+"""Public medical exams for a trained language model."""

@@ -1,0 +1,1 @@
+"""The built-in kinds of task other than causal language models, one module each."""

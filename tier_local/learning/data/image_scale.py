@@ -1,0 +1,203 @@
+"""The data dictionary of an image task: proposing its window, unit and modality, and applying them."""
+
+import json
+import math
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+from pydantic import ValidationError
+
+from contracts.sanitize import describe_validation_error
+from contracts.task.dictionary import Column
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.dictionary import CellReader, Finding
+from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
+from tier_local.learning.data.mapping import ColumnMapping
+from tier_local.learning.data.pixels import Pixels, PixelScale, Window
+from tier_local.learning.data.records import InvalidRecordError, sample_evenly
+
+IMAGE_KINDS = ("image-classification", "script-images")
+_RADIOGRAPHS = {"CR", "DX", "RG"}
+_AIR_HU = -1000
+_SAMPLE_IMAGES = 200
+_MIN_VISIBLE = 0.005
+"""An image is blank unless this share of its pixels is neither black nor white."""
+_NEARLY_BLACK = 16
+"""The brightest grey of 12-bit values in a window for 16 bits."""
+_CONVERSION_KEYS = {"unit", "factor", "offset"}
+_CHOOSE = """--option 'window={"center": C, "width": W}'"""
+
+
+def parse_scale(options: Mapping[str, Any]) -> PixelScale:
+    """Return what a task's `data.options` declare. Raises `InvalidInputError`."""
+    declared = {key: options[key] for key in PixelScale.model_fields if key in options}
+    try:
+        return PixelScale.model_validate_json(json.dumps(declared))
+    except ValidationError as error:
+        raise InvalidInputError(f"data/options: {describe_validation_error(error)}") from None
+
+
+def apply_scale(column: str, pixels: Pixels, task: PixelScale) -> NDArray[np.uint8]:
+    """Return an image's grey levels or colours. Raises `InvalidRecordError` if it contradicts the task."""
+    if finding := _compare(pixels, task):
+        raise InvalidRecordError(column, f"its pixels {explain_finding(finding, task)}")
+    window = pixels.scale.window if task.window == "header" else task.window
+    return (
+        window.apply(pixels.values) if pixels.needs_window and isinstance(window, Window) else pixels.values
+    )
+
+
+def _compare(pixels: Pixels, task: PixelScale) -> Finding | None:
+    own = pixels.scale
+    if len(modalities := {own.modality, task.modality} - {None}) > 1 and not modalities <= _RADIOGRAPHS:
+        return Finding.OTHER_MODALITY
+    if not pixels.needs_window:
+        if own.window:
+            return None if (own.window, own.unit) == (task.window, task.unit) else Finding.OTHER_WINDOW
+        return Finding.EIGHT_BITS if isinstance(task.window, Window) else None
+    if isinstance(task.window, Window):
+        return None if own.unit == task.unit else Finding.OTHER_UNIT
+    return None if task.window and isinstance(own.window, Window) else Finding.NO_WINDOW
+
+
+def explain_finding(finding: Finding, task: PixelScale) -> str:
+    """Return the cause and the remedy, as the rest of a sentence about some values."""
+    window = f"the task's window of {task.window} {task.unit or ''}".strip()
+    match finding:
+        case Finding.OTHER_MODALITY:
+            return f"are of another modality than {task.modality}; leave these images out"
+        case Finding.OTHER_WINDOW:
+            return "were stored for a task with another window; register the original files for this task"
+        case Finding.EIGHT_BITS if isinstance(task.window, Window):
+            return (
+                f"have 8 bits or colour, but {window} needs the original values; export those or, if they "
+                f"show exactly that window, give factor = {task.window.width / 255:.6g} and "
+                f"offset = {task.window.low:g} in the mapping"
+            )
+        case Finding.OTHER_UNIT if task.unit:
+            return (
+                'are not known to be in HU; give unit = "HU" in the mapping, or offset = -1024 for HU + 1024'
+            )
+        case Finding.OTHER_UNIT:
+            return "are in HU, unlike the task's; give an offset in the mapping, such as 1024 for HU + 1024"
+        case Finding.NO_WINDOW if task.window:
+            return "have no window of their own; export DICOM with WindowCenter and WindowWidth, or 8 bits"
+        case Finding.NO_WINDOW:
+            return (
+                "need a window, but the task has none; export them with 8 bits, or have the task declare one"
+            )
+    return (
+        f"are nearly all black or white in {window}; give a factor or an offset in the mapping or, if they "
+        "are right, set confirmed = true there"
+    )
+
+
+class ImageReader(CellReader):
+    """Converts images to the task's unit, and observes those that contradict its `scale`."""
+
+    def __init__(self, name: str, scale: PixelScale, own: ColumnMapping | None = None) -> None:
+        super().__init__(name, Column(type="string", unit=scale.unit), own)
+        self.scale = scale
+
+    def check_mapping(self) -> Iterator[str]:
+        """Yield the reasons why the site's mapping does not fit the task."""
+        keys = self.own.model_fields_set
+        if unfit := keys - {"name", "confirmed", *_CONVERSION_KEYS}:
+            key = ColumnMapping.model_fields[min(unfit)].alias or min(unfit)
+            yield f"{self.name!r} holds images, so it takes no {key}"
+        if keys & _CONVERSION_KEYS and not isinstance(self.scale.window, Window):
+            yield f"the task has no fixed window, so {self.name!r} takes no unit, factor or offset"
+
+    def convert(self, cell: Any, observe: Callable[[Any, Finding | None], None] = lambda *_: None) -> Any:
+        """Return an image for the kind, which rejects one that contradicts the task. See `CellReader`."""
+        pixels, keys = Pixels.decode(self.name, cell), self.own.model_fields_set
+        values = pixels.values
+        if "factor" in keys and values.ndim == 3 and (values == values[..., :1]).all():
+            values = values[..., 0]
+        if keys & (_CONVERSION_KEYS if pixels.needs_window else {"factor"}) and values.ndim == 2:
+            scale = PixelScale(modality=pixels.scale.modality, unit=self.scale.unit)
+            pixels = Pixels(self.own.factor * values.astype(np.float32) + self.own.offset, scale)
+            cell = pixels.encode()
+        finding = _compare(pixels, self.scale)
+        if not (finding or self.own.confirmed) and pixels.needs_window:
+            grey = apply_scale(self.name, pixels, self.scale)
+            if ((grey > _NEARLY_BLACK) & (grey < 255)).mean() < _MIN_VISIBLE:
+                finding = Finding.BLANK
+        observe(self.name, finding)
+        return cell
+
+
+def propose_scale(
+    cells: Sequence[Any], given: Mapping[str, Any], doubt: Callable[[str], None]
+) -> dict[str, Any]:
+    """Return the user's options, completed with the modality, unit and window of most images.
+
+    Args:
+        cells: One image of each sampled patient.
+        given: The options that the user has chosen.
+        doubt: Receives every guess, with its remedy.
+    """
+    cells, images = sample_evenly(cells, _SAMPLE_IMAGES), list[Pixels]()
+    for cell in cells:
+        with suppress(InvalidRecordError):
+            images.append(_keep_range(Pixels.decode("", cell)))
+    options: dict[str, Any] = {}
+    if modality := given.get("modality") or _find_shared([each.scale.modality for each in images]):
+        options["modality"] = modality
+        images = [
+            each for each in images if _compare(each, parse_scale(options)) is not Finding.OTHER_MODALITY
+        ]
+    form = _find_shared([(each.needs_window, each.scale.unit) for each in images])
+    if form and form[0] and given.get("window") != "header":
+        alike = [each for each in images if (each.needs_window, each.scale.unit) == form]
+        if unit := form[1]:
+            options["unit"] = unit
+        else:
+            remedy = "; --option window=header uses each file's own window" if alike[0].scale.window else ""
+            doubt(f"the values have no known unit, so one window may not suit other scanners{remedy}")
+        if "window" not in given:
+            options["window"] = _propose_window(alike, doubt).model_dump()
+    reader, findings = ImageReader("", parse_scale(options | dict(given))), list[Finding | None]()
+    for cell in cells:
+        with suppress(InvalidRecordError):
+            reader.convert(cell, lambda _, finding: findings.append(finding))
+    if blank := findings.count(Finding.BLANK):
+        doubt(f"{blank} of {len(findings)} images are nearly all black or white; pass {_CHOOSE}")
+    return options | dict(given)
+
+
+def _keep_range(pixels: Pixels) -> Pixels:
+    """Keep only the lowest and the highest value, apart from a few pixels such as those of metal."""
+    ends = np.quantile(pixels.values, [_MIN_VISIBLE, 1 - _MIN_VISIBLE], method="nearest")
+    # Scanners fill the corners with values below that of air.
+    return replace(
+        pixels, values=np.maximum(ends, _AIR_HU) if pixels.needs_window and pixels.scale.unit else ends
+    )
+
+
+def _find_shared(values: Sequence[Any]) -> Any:
+    """Return the most common of the patients' values if a draft may copy it, and otherwise None."""
+    return next((value for value, count in Counter(values).most_common(1) if count >= MIN_PATIENTS), None)
+
+
+def _propose_window(images: Sequence[Pixels], doubt: Callable[[str], None]) -> Window:
+    windows = [each.scale.window for each in images]
+    if isinstance(window := _find_shared(windows), Window) and 2 * windows.count(window) > len(windows):
+        source = "is that of most files"
+    else:
+        lows, highs = np.array([each.values for each in images]).T.tolist()
+        low, high = sorted([-find_shared_maximum(-each for each in lows), find_shared_maximum(highs)])
+        # Rounded outwards to the first digit of half the width, because each end is one patient's value.
+        step = 10.0 ** math.floor(math.log10(((high - low) or abs(high) or 1) / 2))
+        first, last = math.floor(low / step), math.ceil(high / step) + 1
+        window = Window(
+            center=round((first + last) * step / 2, 12), width=float(f"{(last - first) * step:g}")
+        )
+        source = "is guessed from the range of the values"
+    doubt(f"the window of {window} {source}; choose one for the tissue in question with {_CHOOSE}")
+    return window

@@ -1,0 +1,383 @@
+"""The kinds `chat`, `choices` and `text`, which fine-tune a causal language model."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from contracts.adapter.manifest import Tensors
+from contracts.sanitize import sanitize_text
+from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_strata
+from contracts.task.defaults import Settings
+from tier_local.common.devices import AttnImplementation
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.kinds.base import (
+    DraftRequest,
+    EncodedDataset,
+    Exchange,
+    ExportOptions,
+    Inference,
+    Inspection,
+    TaskKind,
+)
+from tier_local.learning.kinds.features import TOKEN_BINS
+from tier_local.learning.kinds.language import generation, public_init
+from tier_local.learning.kinds.language.columns import detect_columns, resolve_roles
+from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.kinds.language.export import export_model
+from tier_local.learning.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
+from tier_local.learning.kinds.language.model import CausalLmModel
+from tier_local.learning.kinds.language.objectives import NextTokenObjective
+from tier_local.learning.kinds.language.sizing import estimate_step_cost
+from tier_local.learning.kinds.language.suggestions import suggest_settings
+from tier_local.learning.kinds.metrics import (
+    compute_risk_metrics,
+    compute_text_metrics,
+    decode_logits,
+    score_logits,
+)
+from tier_local.learning.models.auto_class import load_config, resolve_auto_class
+from tier_local.learning.models.language_model import load_model, require_precision
+from tier_local.learning.models.model_size import estimate_weight_bytes, get_context_length
+from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
+from tier_local.learning.training.adapters import create_initial_adapter
+from tier_local.learning.training.task_model import LOSS, ProgressCallback, Scores, ShardedModel
+
+
+class CausalLm(TaskKind[Example]):
+    """A causal language model. It has its own backward pass, because a batch's logits do not fit in memory.
+
+    Raises:
+        InvalidInputError: The base model is no causal language model, or cannot represent the task.
+    """
+
+    example_type = Example
+    proportions = ("accuracy", "exact_match")
+    data: LanguageData
+    model_folder: Path
+
+    def __init__(self, data: LanguageData, model_folder: Path) -> None:
+        resolve_auto_class(load_config(model_folder))
+        self.model_folder, self.tokenizer = model_folder, load_tokenizer(model_folder)
+        self.data, self.encoder = data, Encoder(self.tokenizer, data)
+
+    @classmethod
+    def suggest(cls, request: DraftRequest) -> Settings:
+        """Choose between `chat`, `choices` and `text`, and fit `max_tokens` to the records."""
+        return suggest_settings(request)
+
+    def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
+        """Find the prompt and the completion, or the messages."""
+        return ConversationLayout.detect(file, columns)
+
+    def parse_row(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
+        """Convert a row to messages, or to a text and its label."""
+        conversation = layout.parse_row(fields)
+        line = conversation.to_json_line(self.data)
+        if roles := self.data.trainer_roles:
+            line = layout.add_trainer_columns(line, fields, roles)
+        return line, conversation.patient
+
+    def inspect(self, record: Record) -> Inspection:
+        """Count a record's tokens."""
+        full = self.encoder.encode_untruncated(record)
+        is_skipped = self.encoder.truncate(record, full) is None
+        is_split = not is_skipped and self.encoder.needs_windows(full)
+        return Inspection(tokens=self.encoder.count_tokens(full), is_skipped=is_skipped, is_split=is_split)
+
+    def preview(self, layout: ConversationLayout, line: bytes, *, is_synthetic: bool) -> str:
+        """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
+        if is_synthetic:
+            conversation = build_synthetic_conversation(line, self.data, "options" in layout.columns)
+            line = conversation.to_json_line(self.data)
+        full = self.encoder.encode_untruncated(record := RecordReader(self.data).record(line))
+        example = self.encoder.truncate(record, full)
+        windows = [full] if example is None else self.encoder.split(example)
+        return "\n\n--- next window ---\n\n".join(map(self._mark_targets, windows))
+
+    def _mark_targets(self, example: Example) -> str:
+        row = NextTokenObjective(self.encoder.label_token_ids).training_row(example)
+        parts = []
+        for is_target, span in groupby(range(row.length), key=lambda index: row.loss_mask[index]):
+            tokens = row.input_ids[list(span)].tolist()
+            text = self.tokenizer.decode(tokens, clean_up_tokenization_spaces=False)
+            parts.append(f"⟦{text}⟧" if is_target else text)
+        return sanitize_text("".join(parts))
+
+    def require_fits(self, spec: TaskSpec) -> None:
+        """Check the task's prompts and precision, and compare `max_tokens` with the model's context."""
+        require_precision(self.model_folder, spec.base_model.precision)
+        prompts = f"{self.data.system or ''} {getattr(self.data, 'prompt', '')}"
+        if token := next((each for each in get_control_tokens(self.tokenizer) if each in prompts), None):
+            raise InvalidInputError(
+                f"data: the task's prompt contains the control token {token!r}, which training reads as "
+                "text and an exported model would not; remove it"
+            )
+        context_length = get_context_length(self.model_folder)
+        longest = self.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
+        # Beyond it, models with learned position embeddings fail, and others degrade.
+        if context_length is not None and longest > context_length:
+            raise InvalidInputError(
+                f"data/max_tokens: the task allows {longest} tokens, but the base model's context length is "
+                f"{context_length}; lower max_tokens"
+            )
+
+    def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
+        """Estimate the worst case from the model's configuration."""
+        step = estimate_step_cost(spec, self.model_folder)._asdict()
+        weight_bytes = estimate_weight_bytes(self.model_folder, spec.base_model.precision)
+        return {"weight_bytes": weight_bytes} | {f"step_{name}": value for name, value in step.items()}
+
+    def encode_record(self, record: Record) -> tuple[Example, int] | None:
+        """Apply the chat template, tokenize, and build the loss mask."""
+        return self.encoder.encode_record(record)
+
+    def split_example(self, example: Example) -> Sequence[Example]:
+        """Return windows of at most `max_tokens`."""
+        return self.encoder.split(example)
+
+    def build_synthetic_example(self, stratum: int) -> Example:
+        """Return an example of `max_tokens` tokens."""
+        return self.encoder.build_synthetic_example(stratum)
+
+    def load_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> CausalLmModel:
+        """Load the base model, and attach the task's adapter."""
+        return CausalLmModel(self.model_folder, spec, self.encoder, device, attn_implementation)
+
+    def load_sharded_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> ShardedModel[Example]:
+        """Load this rank's shard of each frozen block."""
+        # Imported late, because only workers need FSDP.
+        from tier_local.learning.kinds.language.sharded_model import ShardedCausalLmModel
+
+        return ShardedCausalLmModel(self.model_folder, spec, self.encoder, device, attn_implementation)
+
+    def create_initial_adapter(self, draft: TaskSpec) -> Tensors:
+        """Load the base model on the CPU, and return a new adapter for it."""
+        self.require_fits(draft)
+        base = load_model(self.model_folder, draft.base_model.precision, torch.device("cpu"))
+        return create_initial_adapter(draft.adapter, base, draft.training.seed)
+
+    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
+        """Run the public texts through the base model on the CPU, and fit LoRA's A matrices to them."""
+        if not isinstance(draft.adapter, Lora):
+            return super().initialize_from_texts(draft, adapter, public_texts)
+        if draft.adapter.adapts_head:
+            raise InvalidInputError("public texts cannot initialize LoRA on lm_head; remove one or the other")
+        examples = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
+        return public_init.initialize_from_texts(
+            self.load_model(draft, torch.device("cpu"), None),
+            adapter,
+            [window for each in examples for window in self.split_example(each)],
+        )
+
+    def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
+        """Write a PEFT adapter or a merged Transformers model, with the chat template used in training."""
+        export_model(spec, tensors, self.model_folder, options, folder)
+
+    def list_bins(self) -> Mapping[str, Sequence[str]]:
+        """Return the bins of the examples' lengths."""
+        return {"tokens": TOKEN_BINS.names}
+
+    def assign_bins(self, example: Example) -> Sequence[int]:
+        """Return the bin of an example's length."""
+        return [TOKEN_BINS.assign(example.length)]
+
+    def infer(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        test: EncodedDataset[Example],
+        num_generated: int,
+        progress: ProgressCallback,
+    ) -> Inference:
+        """Return the labels' log-probabilities, or generate the last turn of some conversations."""
+        if isinstance(self.data, ChoicesData):
+            return _read_labels(self.data, test.records, model.classify(adapter, test.examples, progress))
+        losses = model.evaluate({"model": adapter}, test.examples, progress, separately=False)["model"]
+        chosen = sample_evenly(
+            range(len(test.records)), num_generated if isinstance(self.data, ChatData) else 0
+        )
+        prompts = {index: self.encoder.encode_prompt(test.records[index].messages[:-1]) for index in chosen}
+        prompts = {index: prompt for index, prompt in prompts.items() if len(prompt) < self.data.max_tokens}
+        conversations = [test.records[index].messages for index in prompts]
+        references = [messages[-1].content.strip() for messages in conversations]
+        # Plus one for the stop token.
+        limit = min(max(map(self._count_tokens, references), default=0) + 1, self.data.max_tokens)
+        completions = self._complete(model, adapter, list(prompts.values()), [limit] * len(prompts), progress)
+        return Inference(
+            losses,
+            indices=np.array(list(prompts), dtype=np.int64),
+            outputs=np.array(completions, dtype=object),
+            targets=np.array(references, dtype=object),
+            texts=list(map(Exchange, (each[-2].content for each in conversations), references, completions)),
+        )
+
+    def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
+        """Return the accuracy of labels, with the risk metrics for two; or the exact match and chrF."""
+        if isinstance(self.data, ChatData):
+            return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
+        risks = compute_risk_metrics(outputs, targets) if outputs.shape[1] == 2 else {}
+        return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())} | risks
+
+    def list_scores(self) -> Mapping[str, float]:
+        """Add the scores of a chat model's completions."""
+        if not isinstance(self.data, ChatData):
+            return super().list_scores()
+        label_sets = {"f1": 1.0} if self.data.multi_label else {}
+        return {**label_sets, "chrf": 100.0, "exact_match": 1.0, **super().list_scores()}
+
+    def score_examples(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors,
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        generate: bool,
+        separately: bool,
+    ) -> Sequence[Scores]:
+        """Score the labels' probabilities, or the loss and a greedy completion of the last turn."""
+        if self.data.labels:
+            rows = torch.from_numpy(model.classify(adapter, examples, progress, separately=separately))
+            pairs = zip(rows, (each.stratum for each in examples), strict=True)
+            return [{**score_logits(row, label), LOSS: -float(row[label])} for row, label in pairs]
+        losses = super().score_examples(
+            model, adapter, examples, progress, generate=False, separately=separately
+        )
+        if not (generate and isinstance(self.data, ChatData)):
+            return losses
+        scores = list(map(dict, losses))
+        fitting = [index for index, each in enumerate(examples) if each.length <= self.data.max_tokens]
+        for batch in filter(None, [[each] for each in fitting] if separately else [fitting]):
+            prompts, references = zip(*(examples[index].split_last_turn() for index in batch), strict=True)
+            limits = list(
+                map(min, map(self._count_free_tokens, prompts), (2 * len(each) for each in references))
+            )
+            completions = self._complete(model, adapter, prompts, limits, progress)
+            for index, completion, tokens in zip(batch, completions, references, strict=True):
+                reference = self.tokenizer.decode(tokens, skip_special_tokens=True).strip()
+                scores[index] |= self.metrics(np.array([completion], object), np.array([reference], object))
+        return scores
+
+    def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
+        """Find the prompt, or the messages."""
+        layout, unused = detect_columns(file, resolve_roles(columns), with_target=False)
+        # Without a completion beside it, a prompt looks like a note.
+        wrong, right = ("prompt", "note") if isinstance(self.data, TextData) else ("note", "prompt")
+        return ConversationLayout({right if role == wrong else role: layout[role] for role in layout}, unused)
+
+    def parse_input(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> Example:
+        """Tokenize a row up to its last prompt, as in training."""
+        anything = get_strata(self.data)[0]
+        row = replace(
+            layout.parse_row(fields, with_target=False), stratum=anything, choice=(anything, anything)
+        )
+        record = RecordReader(self.data).record(row.to_json_line(self.data))
+        prompt = Example.from_prompt(self.encoder.encode_prompt(record.messages[:-1] or record.messages))
+        if isinstance(self.data, ChoicesData):
+            example = self.encoder.truncate(record, prompt)
+        else:
+            example = prompt if prompt.length < self.data.max_tokens else None
+        if example is None:
+            raise InvalidRecordError("the record", f"longer than max_tokens ({self.data.max_tokens})")
+        return example
+
+    def predict(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+    ) -> list[dict[str, Any]]:
+        """Return the labels' probabilities, or greedy completions."""
+        if labels := self.data.labels:
+            return [
+                decode_logits(row, labels)
+                for row in torch.from_numpy(model.classify(adapter, examples, progress))
+            ]
+        # One at a time, because in a batch a long prompt would run past the model's context.
+        predictions = []
+        for prompt in (example.input_ids for example in examples):
+            (text,) = self._complete(
+                model, adapter, [prompt], [self._count_free_tokens(prompt)], lambda *_: None
+            )
+            predictions.append({"prediction": text})
+            progress(len(predictions), len(examples))
+        return predictions
+
+    def generate(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        conversations: Sequence[Sequence[Message]],
+        max_new_tokens: int | None = None,
+        on_text: Callable[[str], None] | None = None,
+    ) -> list[str]:
+        """Complete conversations greedily. A classifier is not constrained to its labels."""
+        prompts = list(map(self.encoder.encode_prompt, conversations))
+        limits = [max_new_tokens or self._count_free_tokens(prompt) for prompt in prompts]
+        return self._complete(model, adapter, prompts, limits, lambda *_: None, on_text)
+
+    def build_canary(self, prompt: str, secret: str) -> Record:
+        """Return one exchange, or in a text task one note."""
+        if isinstance(self.data, TextData):
+            return Record((Message(role="user", content=f"{prompt} {secret}"),), 0)
+        return Record((Message(role="user", content=prompt), Message(role="assistant", content=secret)), 0)
+
+    def _count_tokens(self, text: str) -> int:
+        return len(self.tokenizer(text, add_special_tokens=False).input_ids)
+
+    def _count_free_tokens(self, prompt: NDArray[np.int32]) -> int:
+        if len(prompt) >= self.data.max_tokens:
+            raise InvalidInputError(f"the conversation exceeds max_tokens ({self.data.max_tokens})")
+        return max(map(len, self.encoder.label_token_ids), default=self.data.max_tokens - len(prompt))
+
+    def _complete(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        prompts: Sequence[NDArray[np.int32]],
+        limits: Sequence[int],
+        progress: ProgressCallback,
+        on_text: Callable[[str], None] | None = None,
+    ) -> list[str]:
+        """Generate at most `limits[i]` tokens after `prompts[i]`, and decode them."""
+        model.adapter.load(adapter)
+        module: Any = model.adapter.module
+        stop_ids = self.encoder.list_stop_tokens(module.generation_config)
+        longest = max(limits, default=1)
+        streamer = on_text and generation.build_streamer(self.tokenizer, on_text)
+        completions = generation.generate_completions(
+            module, prompts, longest, stop_ids, progress, streamer, model.budget
+        )
+        return [
+            self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
+            for tokens, limit in zip(completions, limits, strict=True)
+        ]
+
+
+def _read_labels(
+    data: ChoicesData, records: Sequence[Record], log_probabilities: NDArray[np.float64]
+) -> Inference:
+    indices, targets = np.arange(len(records)), np.array([record.stratum for record in records])
+    predicted, words = log_probabilities.argmax(axis=1), data.completions
+    texts = [
+        Exchange(record.messages[-1].content, words[record.stratum], words[label])
+        for record, label in zip(records, predicted, strict=True)
+    ]
+    return Inference(
+        -log_probabilities[indices, targets], indices, log_probabilities, targets, predicted, texts
+    )

@@ -1,0 +1,393 @@
+"""Losses and gradients of a causal language model, with packing, cached activations and chunked logits.
+
+Shapes: B batch size, T sequence length, H hidden size, N target positions, S labels, W windows.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain, filterfalse, product
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+import transformers.modeling_utils
+from numpy.typing import NDArray
+from torch import Tensor
+from torch.nn.functional import cross_entropy
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
+from contracts.task.data import get_label_shares, require_language_data
+from tier_local.common.devices import AttnImplementation, upload
+from tier_local.learning.kinds.language.activation_cache import (
+    ActivationCache,
+    Groups,
+    group_examples,
+    group_examples_of_equal_length,
+)
+from tier_local.learning.kinds.language.encoding import (
+    Batch,
+    Encoder,
+    Example,
+    batches_by_length,
+    sort_by_length,
+)
+from tier_local.learning.kinds.language.objectives import TargetPositions, build_objective
+from tier_local.learning.models.blocks import get_blocks
+from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.training.adapters import AttachedAdapter, attach
+from tier_local.learning.training.label_offsets import adjust_logits
+from tier_local.learning.training.task_model import ProgressCallback, TaskModel, average_windows
+from tier_local.learning.training.token_budget import (
+    DEFAULT_MICRO_BATCH_TOKENS,
+    EVALUATION_SCALE,
+    TokenBudget,
+)
+
+LOGITS_CHUNK_SIZES = {"cpu": 64, "cuda": 256}
+"""Positions per call of the LM head. With a vocabulary of 250,000, the logits of 64 take 64 MB.
+
+A GPU needs more of them, or it would spend its time reading the head's weights.
+"""
+_COLLECTION_BATCH_TOKENS = 512
+_MIN_CACHED_EPOCHS = 1 / 3
+"""Training that covers less of its data in a round would cache mostly activations that it never uses."""
+_ROW_WISE_MODEL_TYPES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
+"""Dense architectures that call each linear layer once per pass, with one row per example."""
+
+
+class CausalLmModel(TaskModel[Example]):
+    """A causal language model with its adapter.
+
+    Args:
+        folder: Local folder of the base model.
+        spec: The task.
+        encoder: The task's encoder, which provides the label tokens.
+        device: The device for the model.
+        attn_implementation: How to compute attention; None leaves it to Transformers.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        spec: TaskSpec,
+        encoder: Encoder,
+        device: torch.device,
+        attn_implementation: AttnImplementation | None,
+    ) -> None:
+        self._spec, self._encoder, self.device = spec, encoder, device
+        self._objective = build_objective(encoder, get_label_shares(spec.data))
+        model, self.adapter = self._load(folder, device, attn_implementation)
+        self.dtype, self.budget = model.dtype, TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
+        self._model = LanguageModel(model, self.adapter.module)
+        self._model.enable_packing()
+        self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
+        self._training_groups: Groups | None = None
+        self.per_example_layers = self._find_per_example_layers(model)
+
+    def separate_rows(self) -> AbstractContextManager[None]:
+        """Return a context in which the adapted blocks run without packing."""
+        return self._model.set_packing(False)
+
+    def prepare_training(
+        self, examples: Sequence[Example], needed: Sequence[int], round_examples: int
+    ) -> list[Example]:
+        """Append their labels to the examples, and decide whether to cache activations."""
+        # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
+        # else.
+        self.adapter.module.train(self._spec.training.gradient_checkpointing)
+        is_cached = self._should_cache(examples, round_examples)
+        is_private = self._spec.privacy is not None
+        if is_private and not (is_cached and self.per_example_layers):
+            # Patients share no pass through the frozen blocks here.
+            separate = [self._objective.training_row(examples[index]) for index in needed]
+            self._training_groups = {row: [row] for row in separate}
+            return separate
+        indices = range(len(examples)) if is_cached else needed
+        rows = {index: self._objective.training_row(examples[index]) for index in indices}
+        whole = list(filterfalse(self._encoder.needs_windows, rows.values()))
+        group = group_examples_of_equal_length if is_private else group_examples
+        self._training_groups = group(whole) if is_cached else None
+        return [rows[index] for index in needed]
+
+    def can_share_pass(self, example: Example) -> bool:
+        """Return False for a record that is split into windows."""
+        return super().can_share_pass(example) and not self._encoder.needs_windows(example)
+
+    def count_targets(self, batch: Sequence[Example]) -> int:
+        """Return the number of target tokens in a batch."""
+        return len(self._objective.target_positions(Batch.collate(batch)).targets)
+
+    def backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
+        """Accumulate the gradient of the weighted token losses; return each example's mean loss per token."""
+        # With gradient checkpointing, the backward pass repeats the forward pass, so this covers both.
+        with self._without_input_casts():
+            return self._backward(batch, weights_B)
+
+    def _backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
+        padded = Batch.collate(batch)
+        positions = self._objective.target_positions(padded)
+        budget = self.budget if self._spec.privacy is None else self.budget.copy()
+        hidden_BTH = (
+            self._model.hidden_states(self._input_ids(padded))
+            if self._activations is None or self._training_groups is None
+            else self._activations.hidden_states(batch, self._training_groups, budget)
+        )
+        hidden_NH = _gather(hidden_BTH, positions)
+        # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
+        leaf_NH = hidden_NH.detach().requires_grad_()
+        weights_N = upload(weights_B[positions.rows], self.device)
+        token_losses = []
+        for chunk, scores, targets_N in self._score_chunks(leaf_NH, positions):
+            rows = [batch[row] for row in positions.rows[chunk]]
+            scores = self._objective.adjust(scores, rows, positions.positions[chunk].tolist())
+            losses_N = cross_entropy(scores, targets_N, reduction="none")
+            (losses_N * weights_N[chunk]).sum().backward()  # type: ignore[no-untyped-call]
+            token_losses.append(losses_N.detach().double())
+        # It does not if only the head has an adapter.
+        if hidden_NH.requires_grad:
+            hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
+        targets_B = np.bincount(positions.rows, minlength=len(batch))
+        return torch.stack([each.mean() for each in torch.split(torch.cat(token_losses), targets_B.tolist())])
+
+    def evaluate(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, NDArray[np.float64]]:
+        """Return each adapter's loss for every example, over all of its windows."""
+        parts, count = list(map(self._encoder.split, examples)), len(examples)
+        windows = list(chain(*parts))
+        totals = self._run(
+            adapters,
+            windows,
+            lambda done, total: progress(done * count // total, count),
+            separately=separately,
+        )
+        # A classifier's example has no loss mask.
+        targets_W, sizes = [max(1, each.loss_mask[1:].sum()) for each in windows], list(map(len, parts))
+        return {
+            name: average_windows(each.per_example(windows), targets_W, sizes)
+            for name, each in totals.items()
+        }
+
+    def classify(
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
+    ) -> NDArray[np.float64]:
+        """Return the log-probabilities of a classification task's labels, `(B, S)`."""
+        (accumulator,) = self._run({"model": adapter}, examples, progress, separately=separately).values()
+        return accumulator.score_labels(examples)
+
+    def _run(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, _LossAccumulator]:
+        rows = [row for example in examples for row in self._objective.evaluation_rows(example)]
+        rows_per_example = len(rows) // len(examples)
+        metrics = {name: _LossAccumulator(len(rows)) for name in adapters}
+        done, loaded = 0, None
+
+        def score(names: Sequence[str], order: Sequence[int], part: slice) -> dict[str, _Scores]:
+            nonlocal loaded
+            scores = {}
+            for name in names:
+                if name != loaded:
+                    loaded = None
+                    self.adapter.load(adapters[name])
+                    loaded = name
+                scores[name] = self._score(rows, order[part])
+            return scores
+
+        # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
+        # each adapter once instead of once per batch.
+        groups = [[name] for name in adapters] if self._activations is None else [list(adapters)]
+        size = rows_per_example if separately else len(rows)
+        with torch.inference_mode(), self._without_input_casts():
+            for names, start in product(groups, range(0, len(rows), size)):
+                order, lengths = sort_by_length(rows[start : start + size], rows_per_example)
+                work = partial(score, names, [start + index for index in order])
+                budget = self.budget.copy() if separately else self.budget
+                for part, scores in budget.map(work, lengths, scale=EVALUATION_SCALE):
+                    for name in names:
+                        metrics[name].add(scores[name])
+                    done += (part.stop - part.start) * len(names)
+                    progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
+        return metrics
+
+    @torch.no_grad()
+    def collect_inputs(
+        self, layers: Mapping[str, torch.nn.Module], examples: Sequence[Example], max_positions: int
+    ) -> dict[str, Tensor]:
+        """Return the inputs of some layers at about `max_positions` target positions, each `(N, inputs)`."""
+        rows, latest = list(map(self._objective.training_row, examples)), dict[torch.nn.Module, Tensor]()
+        stride = math.ceil(sum(self.count_targets([row]) for row in rows) / max_positions)
+        collected: dict[str, list[Tensor]] = {name: [] for name in layers}
+        with self.separate_rows(), ExitStack() as hooks:
+            for layer in layers.values():
+                hooks.enter_context(
+                    layer.register_forward_pre_hook(lambda each, args: latest.update({each: args[0]}))
+                )
+            for _, batch in batches_by_length(rows, _COLLECTION_BATCH_TOKENS):
+                self._model.hidden_states(self._input_ids(batch))
+                positions = self._objective.target_positions(batch)
+                for name, layer in layers.items():
+                    inputs_BTH = latest.pop(layer).reshape(*batch.input_ids.shape, -1)
+                    collected[name].append(_gather(inputs_BTH, positions)[::stride].clone())
+        return {name: torch.cat(collected.pop(name)) for name in layers}
+
+    def _find_per_example_layers(self, model: transformers.PreTrainedModel) -> list[torch.nn.Module]:
+        adapter, training = self._spec.adapter, self._spec.training
+        is_supported = (
+            isinstance(adapter, Lora)
+            and adapter.method != "dora"
+            and not adapter.trainable_token_indices
+            # The head gets chunks of target positions, not one row per example.
+            and not adapter.adapts_head
+            and model.config.model_type in _ROW_WISE_MODEL_TYPES
+            # In lower precisions, rounding depends too much on the rest of the batch.
+            and self.dtype == torch.float32
+            and not training.gradient_checkpointing
+            and training.micro_batch_size != 1
+        )
+        linear = [each for each in model.modules() if isinstance(each, torch.nn.Linear)]
+        return [each for each in linear if each.weight.requires_grad] if is_supported else []
+
+    def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
+        """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
+        cache = ActivationCache(
+            self._model, frozen_blocks, self.device, packs_groups=self._spec.privacy is None
+        )
+        return cache if frozen_blocks and cache.is_exact() else None
+
+    def _should_cache(self, examples: Sequence[Example], round_examples: int) -> bool:
+        """Return whether caching the training examples' activations would save time.
+
+        The choice affects rounding, so it must not depend on what the cache holds, or under differential
+        privacy on what a record contains.
+        """
+        if self._activations is None or round_examples < _MIN_CACHED_EPOCHS * len(examples):
+            return False
+        if self._spec.privacy is None:
+            tokens = sum(map(self._encoder.count_tokens, examples))
+        else:
+            tokens = len(examples) * require_language_data(self._spec.data).max_tokens
+        return self._activations.can_hold(tokens)
+
+    def _score_chunks(
+        self, hidden_NH: Tensor, positions: TargetPositions
+    ) -> Iterator[tuple[slice, Tensor, Tensor]]:
+        """Yield chunks of the positions whose logits take little memory, with their scores and targets."""
+        objective, targets_N = self._objective, upload(positions.targets, self.device)
+        size = LOGITS_CHUNK_SIZES[self.device.type]
+        for start in range(0, len(targets_N), size):
+            chunk = slice(start, start + size)
+            scores = objective.select_logits(self._model.logits(hidden_NH[chunk], objective.scored_tokens))
+            yield chunk, scores, targets_N[chunk]
+
+    def _score(self, rows: Sequence[Example], indices: Sequence[int]) -> _Scores:
+        """Evaluate some of the rows in one pass, with the loaded adapter."""
+        batch = Batch.collate(chosen := [rows[index] for index in indices])
+        hidden_BTH = (
+            self._model.hidden_states(self._input_ids(batch))
+            if self._activations is None
+            else self._activations.hidden_states(chosen)
+        )
+        positions, losses, label_logits = self._objective.target_positions(batch), [], []
+        for _, scores, targets_N in self._score_chunks(_gather(hidden_BTH, positions), positions):
+            losses.append(cross_entropy(scores, targets_N, reduction="none"))
+            if self._objective.scored_tokens is not None:
+                label_logits.append(scores)
+        return _Scores(
+            np.array(indices)[positions.rows],
+            torch.cat(losses).double().cpu().numpy(),
+            torch.cat(label_logits).cpu().numpy() if label_logits else None,
+        )
+
+    def _load(
+        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> tuple[transformers.PreTrainedModel, AttachedAdapter]:
+        model = load_model(folder, self._spec.base_model.precision, device, attn_implementation)
+        if self._spec.training.gradient_checkpointing:
+            model.activation_checkpointing_enable({"use_reentrant": False})
+        return model, attach(model, self._spec.adapter)
+
+    def _input_ids(self, batch: Batch) -> Tensor:
+        return torch.from_numpy(batch.input_ids)
+
+    @contextmanager
+    def _without_input_casts(self) -> Iterator[None]:
+        """Keep PEFT from casting a layer's input to float32, only for autocast to cast it back."""
+        # PEFT's `disable_input_dtype_casting` fails on layers without this switch, such as trainable tokens.
+        modules: Iterable[Any] = self.adapter.module.modules() if self._model.uses_autocast else ()
+        layers = [each for each in modules if vars(each).get("cast_input_dtype_enabled")]
+        for layer in layers:
+            layer.cast_input_dtype_enabled = False
+        try:
+            yield
+        finally:
+            for layer in layers:
+                layer.cast_input_dtype_enabled = True
+
+
+@dataclass(frozen=True, eq=False)
+class _Scores:
+    """One adapter's results at a batch's target positions: rows and losses `(N,)`, and logits `(N, S)`."""
+
+    rows: NDArray[np.int64]
+    losses: NDArray[np.float64]
+    label_logits: NDArray[np.float64] | None
+
+
+class _LossAccumulator:
+    """One adapter's totals per row: the loss in nats, and the target tokens."""
+
+    def __init__(self, rows: int) -> None:
+        self.label_logits: dict[int, NDArray[np.float64]] = {}
+        """By row, if every label is one token."""
+        self._nats = np.zeros(rows)
+        self._tokens = np.zeros(rows, dtype=np.int64)
+
+    def add(self, scores: _Scores) -> None:
+        np.add.at(self._nats, scores.rows, scores.losses)
+        np.add.at(self._tokens, scores.rows, 1)
+        if scores.label_logits is not None:
+            self.label_logits |= zip(scores.rows.tolist(), scores.label_logits, strict=True)
+
+    def score_labels(self, examples: Sequence[Example]) -> NDArray[np.float64]:
+        """Return the labels' log-probabilities, with the examples' offsets, `(B, S)`."""
+        if self.label_logits:
+            scores_BS = np.stack([self.label_logits[row] for row in range(len(examples))])
+        else:
+            scores_BS = -self._nats.reshape(len(examples), -1)
+        return adjust_logits(torch.from_numpy(scores_BS), examples).log_softmax(dim=1).numpy()
+
+    def per_example(self, examples: Sequence[Example]) -> NDArray[np.float64]:
+        """Return each example's mean loss per token, or else the cross-entropy over its labels."""
+        if not self.label_logits and len(self._nats) == len(examples):
+            return self._nats / self._tokens
+        return -self.score_labels(examples)[np.arange(len(examples)), [each.stratum for each in examples]]
+
+
+def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
+    rows = upload(target_positions.rows, hidden_BTH.device)
+    positions = upload(target_positions.positions, hidden_BTH.device)
+    return hidden_BTH[rows, positions]

@@ -1,0 +1,377 @@
+"""Draft settings for a causal language model, from its size and a sample of the data.
+
+From the data they contain only what `tier_local.learning.data.disclosure` allows: a common system prompt,
+labels, strata and added tokens, the labels' rounded frequencies, and a rounded length.
+"""
+
+from collections import Counter
+from collections.abc import Hashable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+from pydantic import PositiveInt
+from transformers import PreTrainedTokenizerFast
+
+from contracts.spec_model import SpecModel
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from contracts.task.defaults import Settings, merge_settings
+from tier_local.common.errors import InvalidInputError, RecordsTooLongError
+from tier_local.learning.data.cells import merge_spellings, normalize_label
+from tier_local.learning.data.disclosure import (
+    MIN_PATIENTS,
+    Tally,
+    require_enough_patients,
+    sum_records,
+)
+from tier_local.learning.data.identifier_columns import require_known_patients
+from tier_local.learning.data.records import (
+    MAX_RECORD_BYTES,
+    InvalidRecordError,
+    Message,
+    Record,
+    RecordReader,
+)
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.trainer_columns import infer_column_types
+from tier_local.learning.kinds.base import DraftRequest
+from tier_local.learning.kinds.features import fit_max_tokens, round_shares
+from tier_local.learning.kinds.language.chat_templates import split_reasoning
+from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
+from tier_local.learning.kinds.language.untrained_tokens import find_untrained_tokens
+from tier_local.learning.kinds.language.windows import plan_windows
+from tier_local.learning.kinds.module import parse_options
+from tier_local.learning.models.auto_class import is_quantized, load_config, resolve_auto_class
+from tier_local.learning.models.model_size import (
+    count_parameters,
+    find_last_linear_layer,
+    get_context_length,
+    recommend_learning_rate,
+    select_preset,
+)
+from tier_local.learning.models.tokenizer import load_tokenizer
+
+_MAX_NAMES = 1000
+"""Maximum number of labels or strata in a task. High enough to classify ICD codes."""
+_MAX_NAME_CHARACTERS = 80
+_MAX_SYSTEM_CHARACTERS = 10_000
+_MAX_LABELS_IN_PROMPT = 20
+_SAMPLE_RECORDS = 2000
+_MAX_COMPLETION_TOKENS = 1024
+"""Completion tokens that a draft leaves room for. Memory grows with length; the rest gets more windows."""
+_MIN_COVERAGE = 0.9
+_LONG_TAIL_FACTOR = 4
+"""Further room for a classifier if many texts are longer, but too few for a draft to show their length."""
+_FROZEN_A_RATE = 0.008
+_TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
+"""Assumed without data. An admin who knows better changes the steps when drafting a task."""
+_UNLIMITED_TOKENS = MAX_RECORD_BYTES
+"""A `max_tokens` that no record exceeds."""
+_PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
+_ANY_CHAT = ChatData(kind="chat", max_tokens=_UNLIMITED_TOKENS)
+
+
+class _Options(SpecModel):
+    """The keys of `data` that the user can choose with `--option`."""
+
+    max_tokens: PositiveInt | None = None
+    too_long: Literal["skip", "cut", "split"] | None = None
+
+
+@dataclass
+class _DatasetStats:
+    """Counts over a dataset, used to choose between a chat and a classification task."""
+
+    records: Counter[Hashable] = field(default_factory=Counter)
+    """By patient."""
+    options: int = 0
+    multi_turn: int = 0
+    reasoning: int = 0
+    roles: frozenset[str] = frozenset()
+    completions: Tally[str] = field(default_factory=Tally)
+    systems: Tally[str] = field(default_factory=Tally)
+    strata: Tally[str] = field(default_factory=Tally)
+
+    def add(self, conversation: Conversation, patient: Hashable) -> None:
+        """Count one record."""
+        turns = conversation.turns
+        systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
+        self.records[patient] += 1
+        self.options += conversation.choice is not None
+        self.multi_turn += len(turns) - len(systems) > 2
+        self.reasoning += bool(split_reasoning(str(turns[-1]["content"]))[0])
+        self.completions.add(
+            conversation.choice[0] if conversation.choice else str(turns[-1]["content"]), patient
+        )
+        self.systems.add("".join(systems), patient)
+        if conversation.stratum is not None:
+            self.strata.add(conversation.stratum, patient)
+
+    def labels(self) -> tuple[str, ...] | None:
+        """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
+        if self.reasoning or "labels" in self.roles:
+            return None
+        is_system_shared = self.systems.count_patients().keys() == {self.system} == self.systems.find_shared()
+        if self.multi_turn or not is_system_shared or len(self.system) > _MAX_SYSTEM_CHARACTERS:
+            return None
+        counts = merge_spellings(self.completions.count_rows())
+        return _select_names(self.completions.find_shared(), counts, counts.total())
+
+    @property
+    def system(self) -> str:
+        """The system message of the first record."""
+        return next(iter(self.systems.count_patients()))
+
+
+@dataclass(frozen=True)
+class _Sample:
+    """Tokenized records from all over a dataset.
+
+    Attributes:
+        encoder: Has the task's `data` section, without a token limit.
+        examples: The records, at their full length.
+        lengths: For each patient, the tokens of the longest record and of its prompt.
+        added_tokens: The tokenizer's added tokens that enough patients' records contain.
+    """
+
+    encoder: Encoder
+    examples: list[Example]
+    lengths: list[tuple[int, int]]
+    added_tokens: set[int]
+
+    def mostly_fits(self, max_tokens: int) -> bool:
+        """Return whether nearly all patients have no longer record."""
+        return bool(np.mean([tokens <= max_tokens for tokens, _ in self.lengths]) >= _MIN_COVERAGE)
+
+
+def suggest_settings(request: DraftRequest) -> Settings:
+    """Return the keys of a draft that suit the model and the data.
+
+    Raises:
+        InvalidInputError: There is no causal language model, or the files have no usable record.
+        RecordsTooLongError: Many of a classifier's texts do not fit, and the user has not chosen `too_long`.
+    """
+    if (model := request.model_folder) is None or "kind" in request.settings["data"]:
+        raise InvalidInputError(
+            "a causal language model needs --model, and no --kind: its kind follows from "
+            "the columns. For any other model, pass --kind, such as --kind tabular-classification"
+        )
+    resolve_auto_class(config := load_config(model))
+    preset = select_preset(count_parameters(model))
+    settings = {
+        **(_fit_records(request, model) if request.files else _assume_chats(model)),
+        "columns": request.columns,
+        "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
+        "training": {
+            "learning_rate": _FROZEN_A_RATE if request.freeze_a else recommend_learning_rate(model),
+            "gradient_checkpointing": preset.gradient_checkpointing,
+        },
+    }
+    if request.blocks is not None:
+        return merge_settings(settings, _adapt_top_blocks(model, request.blocks))
+    if not request.freeze_a:
+        return settings
+    block, name, inputs = find_last_linear_layer(model)
+    adapter = {"rank": min(256, inputs // 2), "target_modules": [name], "layers_to_transform": [block]}
+    return merge_settings(settings, {"adapter": adapter | {"freeze_a": True}})
+
+
+def _adapt_top_blocks(model: Path, count: int) -> Settings:
+    total = load_config(model).get_text_config().num_hidden_layers
+    if type(count) is not int or not 1 <= count <= total:
+        raise InvalidInputError(f"--blocks must be from 1 to the model's {total}, not {count!r}")
+    # Every adapted block adds to the effect of a step. The cube root fits SmolLM2's rates for 2 to 30 blocks.
+    rate = recommend_learning_rate(model) * (total / count) ** (1 / 3)
+    return {
+        "adapter": {"layers_to_transform": list(range(total - count, total))},
+        "training": {"learning_rate": float(f"{rate:.2g}")},
+    }
+
+
+def _assume_chats(model: Path) -> Settings:
+    data = {
+        "kind": "chat",
+        "max_tokens": min(_TEMPLATE_TOKENS, get_context_length(model) or _TEMPLATE_TOKENS),
+    }
+    try:
+        Encoder(load_tokenizer(model), _ANY_CHAT).encode_untruncated(_PROBE)
+    except InvalidInputError:
+        data["template"] = "plain"
+    return {"hospital_size": _TEMPLATE_RECORDS, "data": data}
+
+
+def _fit_records(request: DraftRequest, model: Path) -> Settings:
+    tokenizer = load_tokenizer(model)
+    layouts = {file: ConversationLayout.detect(file, request.columns) for file in request.files}
+    require_known_patients(layouts, one_row_per_person=request.one_row_per_person)
+    roles = frozenset(role for layout in layouts.values() for role in layout.columns)
+    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
+    for number, conversation in enumerate(_conversations(layouts, rejected)):
+        stats.add(conversation, conversation.patient or number)
+    require_enough_patients(len(stats.records), rejected)
+    try:
+        sample = _sample_records(stats, "model", tokenizer, layouts)
+    except InvalidInputError as error:
+        if stats.reasoning and tokenizer.chat_template is not None:
+            raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
+        sample = _sample_records(stats, "plain", tokenizer, layouts)
+    data = sample.encoder.data
+    section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
+    # The user's options become keys of their own.
+    section |= _fit_length(request, sample, get_context_length(model)) | {"options": None}
+    if isinstance(data, ChoicesData):
+        section["prompt"] = data.prompt
+        if len(set(map(normalize_label, data.labels))) < len(data.labels):
+            request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
+    elif 1 < len(stats.completions.count_patients()) <= stats.records.total() / 3:
+        request.warn(
+            "the completions recur, but this is no classification task: that needs single exchanges with one "
+            f"system prompt, and labels that {MIN_PATIENTS} patients share and that hold no identifier"
+        )
+    if request.has_own_trainer:
+        file, layout = next(iter(layouts.items()))
+        section["trainer_roles"] = layout.trainer_roles
+        section["trainer_types"] = infer_column_types(file, layout.trainer_roles) or None
+    untrained = find_untrained_tokens(model, sample.added_tokens)
+    return {
+        "hospital_size": sum_records(stats.records),
+        "data": section,
+        "adapter": {"trainable_token_indices": untrained or None},
+    }
+
+
+def _fit_length(request: DraftRequest, sample: _Sample, context_length: int | None) -> dict[str, object]:
+    """Choose `max_tokens` and `too_long`, and report longer records. Only the user chooses to cut them."""
+    options = parse_options(_Options, request.settings["data"].get("options", {}))
+    is_classifier, too_long = bool(sample.encoder.data.labels), options.too_long
+    if is_classifier and too_long == "split":
+        raise InvalidInputError("a classifier has no windows; set too_long to cut or skip")
+    wanted = options.max_tokens or request.max_tokens or _suggest_max_tokens(sample)
+    max_tokens = min(wanted, context_length or wanted)
+    are_many = not sample.mostly_fits(max_tokens)
+    if are_many and not is_classifier:
+        too_long = too_long or "split"
+    elif are_many and request.max_tokens:
+        # FLockit's `cutoff_len` asks for it.
+        too_long = too_long or "cut"
+
+    long = [each for each in sample.examples if sample.encoder.count_tokens(each) > max_tokens]
+    found = f"{len(long)} of {len(sample.examples)} sampled records do not fit into {max_tokens} tokens"
+    remedy = (
+        "use a model with a longer context"
+        if max_tokens == context_length
+        else "pass a higher --option max_tokens=N"
+    )
+    if too_long is None and are_many:
+        raise RecordsTooLongError(
+            f"{found}. To read them whole, {remedy}. Or pass --option too_long=cut to truncate them, or "
+            "--option too_long=skip to leave them out"
+        )
+    if not is_classifier and too_long in (None, "split"):
+        skipped = sum(not plan_windows(each.loss_mask, max_tokens) for each in long)
+        effect = f"{len(long) - skipped} are split into windows and {skipped} skipped"
+        if skipped:
+            effect += f", because their prompts leave no room. To keep them, shorten the prompts or {remedy}"
+        if skipped or are_many:
+            request.warn(f"{found}; {effect}")
+    elif long:
+        effect = "truncated" if too_long == "cut" else "skipped"
+        request.warn(f"{found}; they are {effect} (data.too_long). To read them whole, {remedy}")
+    return {"max_tokens": max_tokens, "too_long": too_long}
+
+
+def _suggest_max_tokens(sample: _Sample) -> int:
+    rounded = fit_max_tokens(
+        [min(tokens, prompt + _MAX_COMPLETION_TOKENS) for tokens, prompt in sample.lengths]
+    )
+    has_long_tail = sample.encoder.data.labels and not sample.mostly_fits(rounded)
+    return _LONG_TAIL_FACTOR * rounded if has_long_tail else rounded
+
+
+def _sample_records(
+    stats: _DatasetStats,
+    template: Literal["model", "plain"],
+    tokenizer: PreTrainedTokenizerFast,
+    layouts: Mapping[RowFile, ConversationLayout],
+) -> _Sample:
+    """Build the `data` section, and tokenize a sample of the records with it."""
+    data = _build_data_spec(stats, template)
+    encoder, reader = Encoder(tokenizer, data), RecordReader(data)
+    longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
+    examples = []
+    stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(tokenizer.added_tokens_decoder)
+    for number, conversation in enumerate(_conversations(layouts, Counter())):
+        patient = conversation.patient or number
+        # One patient's many records must not crowd the others out of the sample.
+        if number % stride and (patient in longest or len(longest) >= MIN_PATIENTS):
+            continue
+        try:
+            example = encoder.encode_untruncated(reader.record(conversation.to_json_line(data)))
+        except (InvalidRecordError, InvalidInputError) as error:
+            rejected[str(error)] += 1
+            continue
+        examples.append(example)
+        prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
+        longest[patient] = max(longest.get(patient, (0, 0)), (encoder.count_tokens(example), prompt_length))
+        for token in added.intersection(example.input_ids.tolist()):
+            used.add(token, patient)
+    require_enough_patients(len(longest), rejected)
+    return _Sample(encoder, examples, list(longest.values()), used.find_shared())
+
+
+def _conversations(
+    layouts: Mapping[RowFile, ConversationLayout], rejected: Counter[str]
+) -> Iterator[Conversation]:
+    """Yield the rows that can be parsed, and count the others by reason in `rejected`."""
+    for file, layout in layouts.items():
+        for row in file.rows():
+            try:
+                conversation = layout.parse_row(row.require_fields())
+                # Reject text that cannot be encoded; it could not be written to the draft either.
+                conversation.to_json_line(_ANY_CHAT)
+            except InvalidRecordError as error:
+                rejected[str(error)] += 1
+                continue
+            yield conversation
+
+
+def _select_names(shared: set[str], names: Counter[str], records: int) -> tuple[str, ...] | None:
+    """Return the sorted names that a draft may copy, if they cover nearly all records."""
+    common = sorted(name for name in shared.intersection(names) if 0 < len(name) <= _MAX_NAME_CHARACTERS)
+    covered = sum(names[name] for name in common)
+    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
+
+
+def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> LanguageData:
+    """Build the spec's `data` section, without a token limit."""
+    if "note" in stats.roles:
+        return TextData(kind="text", max_tokens=_UNLIMITED_TOKENS)
+    labels = stats.labels()
+    if labels is None:
+        return ChatData(
+            kind="chat",
+            template=template,
+            max_tokens=_UNLIMITED_TOKENS,
+            strata=_select_names(
+                stats.strata.find_shared(), stats.strata.count_rows(), sum_records(stats.records)
+            ),
+            reasoning=stats.reasoning > 0,
+            multi_label="labels" in stats.roles,
+        )
+    hint, counts = "", merge_spellings(stats.completions.count_rows())
+    if stats.options:
+        hint = "\n\nAnswer with the letter of one option."
+    elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
+        # The prompt must contain "{text}" exactly once.
+        hint = f"\n\nAnswer with one of: {', '.join(labels)}."
+    return ChoicesData(
+        kind="choices",
+        template=template,
+        max_tokens=_UNLIMITED_TOKENS,
+        system=stats.system or None,
+        prompt="{text}" + hint,
+        labels=labels,
+        stratum_weights=round_shares({label: counts[label] for label in labels}),
+    )

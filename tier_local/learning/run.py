@@ -1,0 +1,678 @@
+"""A trained model and its baselines in a folder, and what an engineer does with them.
+
+    task.json                  the task's spec
+    adapter.safetensors        the federated model
+    run.json                   the columns, the rounds and the relaxed rules
+    validation.json            the federated model's metrics at all hospitals, and its recalibration
+    recalibration.json         a hospital's own recalibrations, by the model's digest
+    adapters/NAME.safetensors  the baselines
+    hospitals/NETWORK/NAME/    each hospital's own run, if it personalized the model
+
+Only the first two files are required. The folder does not name a model cache: a cache holds
+plugins, so whoever wrote the folder could then choose the code that runs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property, partial
+from pathlib import Path
+from statistics import fmean
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+from urllib.parse import quote
+
+import numpy as np
+from pydantic import BaseModel, ConfigDict, FiniteFloat, RootModel, ValidationError
+from pydantic_core import to_json
+
+from collegium.common.cli.output import print_status, progress_bars
+from collegium.common.system.files import atomic_write
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.digests import file_digest
+from contracts.sanitize import describe_validation_error, sanitize_text
+from contracts.task import TaskSpec
+from contracts.validation.results import VALIDATION_FILE, Validation
+from contracts.validation.risks import MIN_EVENTS
+from tier_local.common.devices import select_device
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import DEFAULT_CACHE, make_output_folder, read_input, read_spec
+from tier_local.common.report import ADAPTER_FILE, SPEC_FILE
+from tier_local.learning.data.cells import parse_text
+from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
+from tier_local.learning.data.layout import Header
+from tier_local.learning.data.mapping import SiteMapping, TomlSource
+from tier_local.learning.data.records import InvalidRecordError, Message, sample_evenly
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.tables import DataSource, open_tables
+from tier_local.learning.evaluation.calibration import Calibration, fit_calibration
+from tier_local.learning.evaluation.evaluator import Evaluator, Metric
+from tier_local.learning.evaluation.results import (
+    BASE,
+    CENTRAL,
+    COMPARISON_FILE,
+    FEDERATED,
+    PERSONALIZED,
+    SHARED,
+    Evaluation,
+)
+from tier_local.learning.kinds.base import AnyKind, ExportOptions
+from tier_local.learning.kinds.registry import load_exam, load_kind
+from tier_local.learning.models.model_cache import find as find_base_model
+from tier_local.learning.models.model_files import require_same_model
+from tier_local.learning.plugins.store import find_kind_plugin
+from tier_local.learning.tasks.check import load_records, refuse_test_part
+from tier_local.learning.training.saved_adapter import SavedAdapter, load_adapter_tensors
+from tier_local.learning.training.task_model import TaskModel
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+RUN_FILE, RECALIBRATION_FILE, HOSPITALS_FOLDER = "run.json", "recalibration.json", "hospitals"
+_MAX_LEGEND_ENTRIES = 10
+_FLAT_SLOPE = 0.1
+_ModelT = TypeVar("_ModelT", bound=BaseModel)
+
+
+class RoundSummary(BaseModel):
+    """What happened in one round.
+
+    Attributes:
+        round: The round's number, from 1.
+        outcome: The phase in which it ended; `final` if it changed the model.
+        model_digest: The model after the round.
+        proposals: What became of each network's proposal, such as `accepted`.
+        losses_before_nats: Each voter's validation loss before the round.
+        losses_after_nats: The same after it.
+        improvement_micronats: The improvement that the votes established, if any.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
+
+    round: int
+    outcome: str
+    model_digest: str
+    proposals: dict[str, str]
+    losses_before_nats: dict[str, float]
+    losses_after_nats: dict[str, float]
+    improvement_micronats: int | None
+
+    def __str__(self) -> str:
+        accepted = list(self.proposals.values()).count("accepted")
+        text = f"round {self.round}: {self.outcome}, {accepted} of {len(self.proposals)} proposals accepted"
+        if self.outcome == "rejected" and accepted == len(self.proposals):
+            return f"{text}, but too many voters found their aggregate worse than the last model"
+        if self.losses_before_nats and self.losses_after_nats:
+            before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
+            text += f", validation loss {before:.3f} -> {after:.3f} nats"
+        return text
+
+
+class Owner(BaseModel):
+    """The hospital whose own models a run holds, and the offsets that it adds to their logits."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: str
+    label_offsets: list[FiniteFloat] | None
+
+    @property
+    def calibration(self) -> Calibration | None:
+        """The offsets, if there are any."""
+        return None if self.label_offsets is None else Calibration(offsets=tuple(self.label_offsets))
+
+
+class _RunFile(BaseModel):
+    model_config = ConfigDict(extra="forbid", ser_json_inf_nan="strings")
+
+    columns: dict[str, str] = {}
+    relaxed_rules: tuple[str, ...] = ()
+    adapters: list[str] = []
+    rounds: list[RoundSummary] = []
+    owner: Owner | None = None
+
+
+class Run:
+    """A trained model with any baselines. `collegium.simulate` returns one, and `Run.load` opens one.
+
+    A hospital's own run has the models `alone`, `shared` and `personalized`, which all use its label offsets.
+    `evaluate`, `predict` and `export` apply the recalibration from `recalibrate`, or else from `validation`.
+
+    Its methods raise `InvalidInputError` if a file is unreadable or does not fit the task.
+
+    Attributes:
+        folder: The run's folder.
+        spec: The task.
+        model_cache: The folder that holds the task's base model and plugin, if it has any.
+
+    Example:
+        ```python
+        run = collegium.Run.load("run")
+        print(run.evaluate("test.csv"))
+        run.export("model")
+        ```
+    """
+
+    def __init__(self, folder: Path, spec: TaskSpec, model_cache: Path, contents: _RunFile) -> None:
+        self.folder, self.spec, self.model_cache, self._contents = folder, spec, model_cache, contents
+
+    @classmethod
+    def load(cls, folder: str | Path, model_cache: str | Path = DEFAULT_CACHE) -> Self:
+        """Open the folder of a simulation, or one with `task.json` and `adapter.safetensors` from a hub."""
+        folder = Path(folder)
+        if missing := [name for name in (SPEC_FILE, ADAPTER_FILE) if not (folder / name).is_file()]:
+            raise InvalidInputError(
+                f"{folder} has no {missing[0]}; name the folder of a simulation, or of a download from a hub"
+            )
+        contents = _RunFile(adapters=[FEDERATED])
+        if (file := folder / RUN_FILE).exists():
+            contents = _read_json(_RunFile, file, "the run")
+        return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), contents)
+
+    @classmethod
+    def create(
+        cls,
+        folder: Path,
+        spec: TaskSpec,
+        *,
+        model_cache: Path,
+        columns: Mapping[str, str] | None = None,
+        relaxed_rules: Sequence[str] = (),
+        owner: Owner | None = None,
+    ) -> Self:
+        """Start a run without adapters, in a folder that holds no run yet.
+
+        Args:
+            folder: The run's folder, which is created if needed.
+            spec: The task.
+            model_cache: The folder of base models and plugins.
+            columns: The training data's column for each role, by which test data is read too.
+            relaxed_rules: The default rules that do not apply. They are printed with every result.
+            owner: The hospital, if the run will hold its own models.
+        """
+        if (folder / RUN_FILE).exists():
+            raise InvalidInputError(f"{folder} already holds a run; choose another folder")
+        make_output_folder(folder)
+        atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
+        run = cls(
+            folder,
+            spec,
+            model_cache,
+            _RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules), owner=owner),
+        )
+        run._save()
+        return run
+
+    @property
+    def rounds(self) -> Sequence[RoundSummary]:
+        """What happened in each round. Empty for a download from a hub."""
+        return self._contents.rounds
+
+    @property
+    def relaxed_rules(self) -> Sequence[str]:
+        """The default rules of hospitals and of the consortium that did not apply in this run."""
+        return self._contents.relaxed_rules
+
+    @property
+    def adapters(self) -> dict[str, Path]:
+        """The file of each trained model by name: those trained alone, `federated`, and `central`."""
+        names = sorted(self._contents.adapters, key=lambda name: (name == CENTRAL, name == FEDERATED))
+        return {name: self._adapter_file(name) for name in names}
+
+    @property
+    def default_adapter(self) -> str:
+        """The model that predicts and is exported: `federated`, or in a hospital's own run `personalized`."""
+        return FEDERATED if self._contents.owner is None else PERSONALIZED
+
+    @property
+    def hospitals(self) -> dict[str, Run]:
+        """Each hospital's own run by `NETWORK/HOSPITAL`, after `simulate(personalize=True)`."""
+        folders = sorted((self.folder / HOSPITALS_FOLDER).glob("*/[!.]*/"))
+        return {f"{each.parent.name}/{each.name}": Run.load(each, self.model_cache) for each in folders}
+
+    @property
+    def validation(self) -> Validation | None:
+        """The federated model's metrics on all hospitals' test patients; None if it was not validated."""
+        if not (file := self.folder / VALIDATION_FILE).exists():
+            return None
+        if self._is_validated_by(validation := _read_json(Validation, file, "the validation")):
+            return validation
+        print_status(f"warning: {file} is of another model, so it and its recalibration do not apply")
+        return None
+
+    def read_comparison(self) -> Evaluation:
+        """Return the comparison of a hospital's own models on its test patients, relative to `alone`."""
+        if self._contents.owner is None:
+            raise InvalidInputError(f"{self.folder} is not a hospital's own run; see `Run.hospitals`")
+        return _read_json(Evaluation, self.folder / COMPARISON_FILE, "the comparison")
+
+    def add_validation(self, validation: Validation) -> None:
+        """Store the consortium's validation of the federated model."""
+        if not self._is_validated_by(validation):
+            raise InvalidInputError(f"the validation is of another model than the one in {self.folder}")
+        atomic_write(self.folder / VALIDATION_FILE, validation.model_dump_json(indent=2).encode())
+
+    def add_comparison(self, comparison: Evaluation) -> None:
+        """Store the comparison of a hospital's own models."""
+        atomic_write(self.folder / COMPARISON_FILE, comparison.model_dump_json(indent=2).encode())
+
+    def add_round(self, summary: RoundSummary) -> None:
+        """Record a round."""
+        self._contents.rounds.append(summary)
+        self._save()
+
+    def add_adapter(self, name: str, data: Buffer) -> None:
+        """Store the contents of an adapter's file, replacing any adapter of that name."""
+        if name == BASE:
+            raise InvalidInputError(f"the name {BASE!r} is reserved for the untrained model")
+        make_output_folder(self._adapter_file(name).parent)
+        atomic_write(self._adapter_file(name), data)
+        if name not in self._contents.adapters:
+            self._contents.adapters.append(name)
+            self._save()
+
+    def load_adapter(self, name: str | None = None) -> Tensors:
+        """Return a trained model's float32 tensors."""
+        if (name := name or self.default_adapter) not in self.adapters:
+            raise InvalidInputError(f"the run has no adapter {name!r}, only: {', '.join(self.adapters)}")
+        return load_adapter_tensors(self.spec, self.adapters[name], name)
+
+    def recalibrate(
+        self,
+        data: DataSource,
+        *,
+        columns: Mapping[str, str] | None = None,
+        mapping: TomlSource | None = None,
+        adapter: str | None = None,
+    ) -> Calibration | None:
+        """Fit the risks of a model with two labels to a hospital's own patients, and store the result.
+
+        It replaces any earlier one. A correction that chance could explain is left out.
+
+        Args:
+            data: Records with outcomes, of patients who neither trained the model nor will test it.
+            columns: The column for each role, where it differs from the training data's.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
+            adapter: One of `adapters`. Default: `default_adapter`.
+
+        Returns:
+            The `scale` and the `offsets` of the logits; None if the records show no need for a correction.
+        """
+        if len(labels := self.spec.data.labels or ()) != 2:
+            raise InvalidInputError("only a model with two labels can be recalibrated")
+        if not os.access(self.folder, os.W_OK):
+            raise InvalidInputError(f"{self.folder} is read-only; recalibrate a copy of it")
+        name, kind, files = adapter or self.default_adapter, self._kind, open_tables(data)
+        refuse_test_part(files)
+        tensors, rules = self.load_adapter(name), SiteMapping.load(mapping)
+        named = self._contents.columns | rules.name_columns(columns)
+        own = kind.encode(
+            load_records(kind, files, named, lambda why: print_status(f"warning: {why}"), rules)
+        )
+        if (counts := np.bincount([each.stratum for each in own.examples], minlength=2)).min() < MIN_EVENTS:
+            raise InvalidInputError(
+                f"only {counts.min()} record(s) have the label {labels[counts.argmin()]!r}; recalibration "
+                f"needs at least {MIN_EVENTS}, and about 100 to be precise"
+            )
+        with progress_bars() as update:
+            start = self._find_common_calibration(name)
+            fitted = fit_calibration(kind, self._model, tensors, own, start, partial(update, "recalibrating"))
+        if fitted and fitted.scale < _FLAT_SLOPE * (start or Calibration()).scale:
+            print_status(
+                "warning: the outcomes hardly rise with the model's risks, so recalibration flattens them; "
+                "check that the labels are not swapped, and see `collegium evaluate`"
+            )
+        self.set_recalibration(name, fitted)
+        return fitted
+
+    def set_recalibration(self, adapter: str, calibration: Calibration | None) -> None:
+        """Store a hospital's own recalibration of one of `adapters`. None removes it."""
+        if (stored := self._read_recalibrations()) or calibration:
+            changed = {**stored, file_digest(self._adapter_file(adapter)): calibration}
+            kept = {digest: each for digest, each in changed.items() if each}
+            atomic_write(self.folder / RECALIBRATION_FILE, to_json(kept, indent=2))
+
+    def evaluate(
+        self,
+        data: DataSource,
+        *,
+        columns: Mapping[str, str] | None = None,
+        mapping: TomlSource | None = None,
+        metrics: Mapping[str, Metric] | None = None,
+        compare: Mapping[str, str | Path] | None = None,
+        medical_set: str | None = None,
+        limit: int | None = None,
+        num_generated: int = 32,
+        num_samples: int = 0,
+        intervals: bool = True,
+        recalibration: bool = True,
+    ) -> Evaluation:
+        """Compare the base model and all trained ones, with 95% intervals that resample patients.
+
+        Args:
+            data: Records of patients who were not in the training data: a file, a DataFrame or a Dataset.
+            columns: The column for each role, where it differs from the training data's.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
+            metrics: More metrics by name. Each is a function of two NumPy arrays with one row per record,
+                `(outputs, targets)`: logits and label indices, predictions and true values, or a chat
+                model's completions and the references.
+            compare: More adapters for the same base model, by name: PEFT folders, runs or their files.
+            medical_set: Read the file `data` as the exam `pubmedqa`, `medmcqa`, `medqa` or `careqa`.
+            limit: Evaluate only this many records, spread over the data.
+            num_generated: The number of records for which a chat model generates a completion.
+            num_samples: The number of records to show with each language model's completion.
+            intervals: False skips the resampling, which takes most of a small model's time.
+            recalibration: False leaves out any recalibration. The models of `compare` never have one.
+        """
+        if (limit is not None and limit < 1) or min(num_generated, num_samples) < 0:
+            raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
+        if num_samples and not self.spec.data.tags.generates_text:
+            raise InvalidInputError(f"a {self.spec.data.kind} model has no completions to show as samples")
+        others = {
+            name: SavedAdapter.read(
+                Path(path), self.spec, model_folder=find_base_model(self.spec.base_model, self.model_cache)
+            )
+            for name, path in (compare or {}).items()
+        }
+        if taken := others.keys() & {BASE, FEDERATED, *self.adapters}:
+            raise InvalidInputError(f"the run already has a model {min(taken)!r}; choose another name")
+        files = self.adapters | {self.default_adapter: self._adapter_file(self.default_adapter)}
+        adapters = {name: load_adapter_tensors(self.spec, file, name) for name, file in files.items()}
+        files |= {name: each.file for name, each in others.items()}
+        rejected: list[str] = []
+        if medical_set is None:
+            kind, own = self._kind, SiteMapping.load(mapping)
+            named = self._contents.columns | own.name_columns(columns)
+            records = load_records(kind, data, named, rejected.append, own)
+        elif columns or mapping or not isinstance(data, str | Path):
+            raise InvalidInputError("a medical set is one file in its published format, and takes no columns")
+        else:
+            kind, records = load_exam(self._kind, medical_set, Path(data))
+        names = () if medical_set else (BASE, *files)
+        calibrations = {name: each for name in names if (each := self._find_calibration(name, recalibration))}
+        with progress_bars() as on_progress:
+            test = sample_evenly(records, limit)
+            evaluator = Evaluator(
+                self.spec,
+                kind,
+                test,
+                metrics=metrics,
+                calibrations=calibrations,
+                intervals=intervals,
+                on_progress=on_progress,
+            )
+            evaluation = evaluator.evaluate(
+                {**adapters, **others},
+                self.default_adapter,
+                num_generated=num_generated,
+                num_samples=num_samples,
+            )
+        return evaluation.model_copy(
+            update={
+                "rejected": tuple(rejected),
+                "relaxed_rules": self.relaxed_rules,
+                "adapter_digests": {name: file_digest(file) for name, file in files.items()},
+            }
+        )
+
+    def predict(
+        self,
+        data: DataSource,
+        *,
+        columns: Mapping[str, str] | None = None,
+        mapping: TomlSource | None = None,
+        adapter: str | None = None,
+        recalibration: bool = True,
+    ) -> list[dict[str, Any]]:
+        """Apply a model to new records, which need no target.
+
+        Args:
+            data: A file, a DataFrame, a Dataset or a list of dicts.
+            columns: The column for each role, where it differs from the training data's.
+            mapping: A mapping file, or its tables, for data with other names, units or spellings.
+            adapter: The model: `base`, or one of `adapters`. Default: `default_adapter`.
+            recalibration: False leaves out any recalibration.
+
+        Returns:
+            One dict for each record, in order: `prediction`, a classifier's `probability_LABEL` for each
+            label, and `patient` if the data names one. An unusable record has only `error`.
+        """
+        tensors = None if adapter == BASE else self.load_adapter(adapter)
+        results: list[dict[str, Any]] = []
+        examples = []
+        own = SiteMapping.load(mapping)
+        named, own = own.name_columns(columns), own.without(self.spec.data.subgroup_columns)
+        check = DictionaryCheck(self.spec.data, own.rules)
+        for file in open_tables(data):
+            layout = self._kind.detect_input_layout(
+                file, self._select_input_columns(file, named) | own.absent
+            )
+            patients = layout.read_patient_cells(file)
+            for row in check.read(file, layout):
+                try:
+                    examples.append(self._kind.parse_input(layout, row.require_fields()))
+                except (InvalidRecordError, InvalidInputError) as reason:
+                    results.append({"error": f"{file.unit} {row.number}: {reason}"})
+                else:
+                    results.append(
+                        {"patient": parse_text("patient", patients[row.number])} if patients else {}
+                    )
+        contradictions, warnings = check.review()
+        refuse_contradictions(contradictions)
+        for warning in warnings:
+            print_status(f"warning: {warning}")
+        if not examples:
+            raise InvalidInputError(f"no record is usable; {results[0]['error']}")
+        for name in check.list_empty_inputs():
+            print_status(f"warning: {name!r} is missing in every record, so no prediction can use it")
+        if unusable := len(results) - len(examples):
+            print_status(f"warning: {unusable} record(s) have no prediction; see the column `error`")
+        if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
+            examples = calibration.apply(examples)
+            if text := calibration.describe():
+                print_status(sanitize_text(text))
+        elif self.spec.data.labels and self.spec.data.stratum_weights == "equal":
+            print_status("warning: the probabilities assume equally frequent labels, so they are not risks")
+        with progress_bars() as update:
+            found = iter(self._kind.predict(self._model, tensors, examples, partial(update, "predicting")))
+        return [each if "error" in each else each | next(found) for each in results]
+
+    def chat(self, adapter: str | None = None) -> Chat:
+        """Start a conversation with a language model: `base`, or one of `adapters`."""
+        if not self.spec.data.tags.generates_text:
+            raise InvalidInputError(f"a {self.spec.data.kind} model cannot chat; use `predict`")
+        tensors = None if adapter == BASE else self.load_adapter(adapter)
+        return Chat(self._kind, self._model, tensors)
+
+    def export(
+        self,
+        out: str | Path,
+        *,
+        adapter: str | None = None,
+        merged: bool = False,
+        base: str | None = None,
+        rounds: int | None = None,
+        recalibration: bool = True,
+    ) -> Path:
+        """Write a model and its card for PEFT, Transformers or ONNX, and return the folder.
+
+        Args:
+            out: A new or empty folder.
+            adapter: One of `adapters`. Default: `default_adapter`.
+            merged: Merge the adapter into the base model. A task that trains all weights always does.
+            base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
+                or a folder, which must have the same weights. Default: the task's, if it is from there.
+            rounds: The number of rounds that the card states. Default: the run's, if known.
+            recalibration: False leaves out any recalibration.
+        """
+        if any(Path(out).glob("*")):
+            raise InvalidInputError(f"{out} is not empty: choose a new folder for the export")
+        is_whole = merged or self.spec.adapter.method == "full"
+        if is_whole and base is not None:
+            raise InvalidInputError("this export is a complete model, which needs no base; omit --base")
+        name, revision = (None, None) if is_whole else self._name_base_model(base)
+        hospital = None if self._contents.owner is None else self._contents.owner.name
+        options = ExportOptions(name, revision, rounds or len(self.rounds) or None, hospital=hospital)
+        if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
+            options = replace(
+                options,
+                label_offsets=np.array(calibration.offsets),
+                logit_scale=calibration.scale,
+                recalibration=calibration.describe(),
+            )
+        tensors, kind = self.load_adapter(adapter), self._kind
+        make_output_folder(Path(out))
+        if hospital is not None:
+            Path(out).chmod(0o700)
+        kind.export(self.spec, tensors, options, Path(out))
+        return Path(out)
+
+    def report(self, file: str | Path) -> Path:
+        """Write the validated model's study report, an HTML file organised by TRIPOD+AI; return its path."""
+        from collegium.study.report import Study
+
+        if self.validation is None:
+            raise InvalidInputError(
+                f"{self.folder} has no validation; download the model again once it is validated"
+            )
+        study = Study(
+            self.spec,
+            self.validation,
+            rounds=sum(each.outcome == "final" for each in self.rounds) if self.rounds else None,
+            is_simulation=bool(self.rounds),
+            warnings=[f"Relaxed rule: {rule}" for rule in self.relaxed_rules],
+        )
+        make_output_folder(Path(file).parent)
+        try:
+            atomic_write(Path(file), study.render().encode())
+        except OSError as error:
+            raise InvalidInputError(f"cannot write {file}: {error.strerror}") from None
+        return Path(file)
+
+    def plot(self, file: str | Path | None = None) -> Figure:
+        """Return a Matplotlib figure of each network's validation loss by round; save it to any `file`."""
+        from tier_local.learning.evaluation.figures import ResultFigure, style_axes
+
+        curves: dict[str, dict[int, float]] = {}
+        for each in self.rounds:
+            for number, losses in enumerate(
+                [each.losses_before_nats, each.losses_after_nats], each.round - 1
+            ):
+                for network, loss in losses.items():
+                    curves.setdefault(network, {}).setdefault(number, loss)
+        if not curves:
+            raise InvalidInputError(f"{self.folder} records no validation losses")
+        figure = ResultFigure((7, 3.8), self._list_relaxed_rules())
+        axes = figure.add_subplot(xlabel="round", ylabel="nats")
+        for network, curve in sorted(curves.items()):
+            axes.plot(list(curve), list(curve.values()), "o-", label=network)
+        style_axes(axes, "Validation loss of the federated model")
+        axes.locator_params(axis="x", integer=True)
+        if len(curves) <= _MAX_LEGEND_ENTRIES:
+            axes.legend(frameon=False)
+        return figure.finish(file)
+
+    def __repr__(self) -> str:
+        title = f"{self.folder}: task {self.spec.name}, with the models {', '.join(self.adapters)}"
+        return sanitize_text("\n".join([title, *map(str, self.rounds), *self._list_relaxed_rules()]))
+
+    @cached_property
+    def _kind(self) -> AnyKind:
+        spec, cache = self.spec, self.model_cache
+        folder, plugin = find_base_model(spec.base_model, cache), find_kind_plugin(spec, cache)
+        return load_kind(spec.data, folder, plugin, show_plugin_messages=True)
+
+    @cached_property
+    def _model(self) -> TaskModel[Any]:
+        return self._kind.load_model(self.spec, select_device("auto"), None)
+
+    def _find_calibration(self, adapter: str, with_recalibration: bool) -> Calibration | None:
+        if not with_recalibration or adapter not in self.adapters:
+            return self._contents.owner.calibration if self._contents.owner else None
+        if (own := self._read_recalibrations()) and (digest := file_digest(self.adapters[adapter])) in own:
+            return own[digest]
+        if own and not own.keys() & set(map(file_digest, self.adapters.values())):
+            print_status(
+                f"warning: {self.folder / RECALIBRATION_FILE} is of another model, and does not apply"
+            )
+        return self._find_common_calibration(adapter)
+
+    def _find_common_calibration(self, adapter: str) -> Calibration | None:
+        """Return what applies without `recalibrate`: a hospital's offsets, or the consortium's result."""
+        if self._contents.owner is not None:
+            return self._contents.owner.calibration
+        is_risk_model = adapter == FEDERATED and len(self.spec.data.labels or ()) == 2
+        if is_risk_model and (validation := self.validation) and validation.recalibration:
+            return Calibration().recalibrate(validation.recalibration, "the hospitals' held-out records")
+        return None
+
+    def _read_recalibrations(self) -> dict[str, Calibration]:
+        if not (file := self.folder / RECALIBRATION_FILE).exists():
+            return {}
+        return _read_json(RootModel[dict[str, Calibration]], file, "the recalibration").root
+
+    def _is_validated_by(self, validation: Validation) -> bool:
+        file = self.folder / ADAPTER_FILE
+        return file.is_file() and validation.model_digest == file_digest(file)
+
+    def _select_input_columns(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
+        """Return the columns by role. Unlike training data, new records need no patient and no site."""
+        named = dict(self._contents.columns)
+        if "patient" in named and not Header(file).find([named["patient"]]):
+            del named["patient"]
+        return {role: name for role, name in {**named, **columns}.items() if name and role != "site"}
+
+    def _list_relaxed_rules(self) -> list[str]:
+        return [f"relaxed: {rule}" for rule in self.relaxed_rules]
+
+    def _adapter_file(self, adapter: str) -> Path:
+        if adapter == (FEDERATED if self._contents.owner is None else SHARED):
+            return self.folder / ADAPTER_FILE
+        return self.folder / "adapters" / f"{quote(adapter, safe=' ')}.safetensors"
+
+    def _save(self) -> None:
+        atomic_write(self.folder / RUN_FILE, self._contents.model_dump_json(indent=2).encode())
+
+    def _name_base_model(self, requested: str | None) -> tuple[str, str | None]:
+        """Return the name and revision by which other machines can load the base model."""
+        if requested is not None and Path(requested).is_dir():
+            if own := find_base_model(self.spec.base_model, self.model_cache):
+                require_same_model(Path(requested), own)
+            return str(Path(requested).resolve()), None
+        if requested is not None:
+            name, _, revision = requested.partition("@")
+            return name, revision or None
+        source = self.spec.base_model.source
+        if source.kind != "hub":
+            raise InvalidInputError(
+                f"other machines cannot find the base model {source}: pass its name there with --base, "
+                "or use --merged, which needs no base model"
+            )
+        return source.name, source.revision
+
+
+class Chat:
+    """A conversation with one model, from `Run.chat`. Only a `chat` task reads the earlier messages."""
+
+    def __init__(self, kind: AnyKind, model: TaskModel[Any], adapter: Tensors | None) -> None:
+        self._kind, self._model, self._adapter = kind, model, adapter
+        self._messages: list[Message] = []
+
+    def send(self, text: str, on_text: Callable[[str], None] | None = None) -> str:
+        """Return the model's greedy completion of a message; `on_text` receives it in chunks meanwhile.
+
+        Raises:
+            InvalidInputError: The conversation exceeds the task's `max_tokens`.
+        """
+        messages = [*self._messages, Message(role="user", content=text)]
+        (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
+        self._messages = [*messages, Message(role="assistant", content=completion)]
+        return completion
+
+
+def _read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:
+    try:
+        return model.model_validate_json(read_input(file, what))
+    except ValidationError as error:
+        raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None

@@ -1,0 +1,508 @@
+"""Drafting a task of any kind: the user's choices, the kind's suggestions, and the recommended settings."""
+
+import json
+import logging
+import shlex
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from rich.filesize import decimal
+
+from contracts.adapter.manifest import Manifest, Tensors
+from contracts.errors import ProtocolError
+from contracts.protocol.messages import MAX_PROPOSERS
+from contracts.protocol.terms import DEFAULT_ROUNDS
+from contracts.sanitize import sanitize_line
+from contracts.task import TaskSpec
+from contracts.task.adapter import Ia3, Lora
+from contracts.task.communication import count_hospital_bytes, limit_inner_rounds
+from contracts.task.data import get_data_keys, is_builtin_kind
+from contracts.task.defaults import (
+    PRIVATE_RATE_FACTOR,
+    Settings,
+    limit_learning_rate,
+    merge_settings,
+)
+from contracts.task.draft import WAIVER_NOTICE, Draft
+from contracts.task.privacy import DEFAULT_DELTA
+from contracts.task.proposal import get_proposal_format
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.common.errors import InvalidInputError, as_invalid_input
+from tier_local.common.files import DEFAULT_CACHE
+from tier_local.extras.flockit import FlockitConfig
+from tier_local.learning.data.cells import match_label, parse_category
+from tier_local.learning.data.layout import SITE_COLUMNS, Header
+from tier_local.learning.data.mapping import TomlSource, load_tables
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
+from tier_local.learning.kinds.base import DraftRequest
+from tier_local.learning.kinds.fields import TARGET_ROLES
+from tier_local.learning.kinds.registry import DEFAULT_KIND, load_drafter
+from tier_local.learning.models import model_cache as models
+from tier_local.learning.models.model_size import build_empty_model, get_context_length
+from tier_local.learning.plugins.authoring import build_wheel
+from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
+from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
+from tier_local.learning.tasks.check import check_data
+from tier_local.learning.tasks.task import Task
+from tier_local.learning.training.saved_adapter import SavedAdapter
+
+DEFAULT_EPSILON = 8.0
+_FEW_PRIVATE_PATIENTS = 200
+"""A hospital with fewer holds out under 20, so that noise decides its votes."""
+_PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
+_OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
+
+logger = logging.getLogger("collegium.draft")
+
+
+def draft(
+    data: DataSource,
+    model: str | Path | None = None,
+    *,
+    kind: str | None = None,
+    rounds: int = DEFAULT_ROUNDS,
+    options: Mapping[str, Any] | None = None,
+    dictionary: TomlSource | None = None,
+    positive_label: str | int | None = None,
+    subgroups: Mapping[str, Sequence[float] | Sequence[str] | None] | Sequence[str] = (),
+    one_row_per_person: bool = False,
+    private: bool | None = None,
+    epsilon: float | None = None,
+    delta: float | None = None,
+    secure_aggregation: bool = False,
+    robust: bool = False,
+    blocks: int | None = None,
+    freeze_a: bool = False,
+    public_texts: str | Path | None = None,
+    start_from: str | Path | None = None,
+    flockit: str | Path | None = None,
+    plugin: str | Path | None = None,
+    trainer: str = BUILTIN_TRAINER,
+    script: str | Path | None = None,
+    script_args: str | Sequence[str] = (),
+    model_cache: str | Path = DEFAULT_CACHE,
+    warn: Callable[[str], None] = logger.warning,
+    columns: Mapping[str, str] | None = None,
+    site_column: str | None = None,
+    **roles: str | Sequence[str],
+) -> Task:
+    """Return a task whose settings suit a model and a sample of data.
+
+    Every network can read a task. So it gets only values that ten patients share or contribute to, and a
+    table's identifiers are no inputs. `warn` receives all that was copied; see also `Task.copied_values`.
+
+    Args:
+        data: Files, a DataFrame, a Dataset or a list of dicts: about as much as a typical hospital has, or
+            the data of several with a site column. It needs a patient column, or `one_row_per_person`.
+        model: A Hugging Face name, a model's folder, `package:NAME` or `folder:NAME`.
+        kind: Such as `tabular-classification`. Omit it for a causal language model.
+        rounds: The rounds to train for.
+        options: The kind's own options, which replace those that it derives from the data.
+        dictionary: Keys of the data dictionary by column, or a TOML file of them. They replace the guesses.
+        positive_label: Of two labels, the one whose risk the model predicts.
+        subgroups: The columns by which a validation divides the patients, each with its cut points, its
+            categories, or None for those of the sample: `{"age": [65, 80], "sex": None}`.
+        one_row_per_person: States that no person has two rows, for data without a patient column.
+        private: Whether to train with differential privacy. Default: yes, unless there is a pretrained
+            `model`. Without it, each hospital has to waive differential privacy for its data set.
+        epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
+        delta: Its δ. Default: 1e-5.
+        secure_aggregation: Show each network's server only sums.
+        robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
+            learns little from a network with unusual patients.
+        blocks: Adapt only this many top blocks of a causal language model, which is much faster, but learns
+            less. The learning rate rises to make up for that, except for free text. Default: all.
+        freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
+        public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
+        start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
+            default the `model`. Every network gets its weights, and each hospital has to accept them.
+        flockit: FLockit's `conf.yaml`, which supplies the adapter's and the training settings, and by default
+            the `model`. `warn` receives each key that the task does not honour.
+        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and all
+            its code runs in a sandbox.
+        trainer: The name of the plugin's trainer.
+        script: A Python file for NVFlare's Client API, FLock's SDK or Flower's `ClientApp`, which trains
+            instead. Its folder becomes the plugin, and it is tried on the data in a sandbox. `kind` may then
+            be a `module:class` in that folder.
+        script_args: The arguments of the script or the `trainer`, with placeholders such as `{records}`.
+        model_cache: The folder of base models and plugins.
+        warn: Receives guesses, doubts and the copied values. Default: they are logged.
+        columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
+            `target`, `event`, `inputs`, `patient` and others. The task remembers them.
+        site_column: Names each row's hospital, and is no input of the model. Empty if there is none.
+        **roles: The other `columns` as keywords.
+
+    Raises:
+        InvalidInputError: The data, the model and the options do not fit together.
+
+    Example:
+        ```python
+        task = collegium.draft("notes.csv", model="Qwen/Qwen3-0.6B", completion="note", patient="mrn")
+        task = collegium.draft(frame, kind="tabular-classification", label="died", one_row_per_person=True)
+        ```
+    """
+    if flockit and (start_from or freeze_a or kind):
+        raise InvalidInputError("--flockit chooses the adapter, so omit --start-from, --freeze-a and --kind")
+    if blocks is not None and (flockit or start_from or freeze_a or kind):
+        raise InvalidInputError("--blocks conflicts with --flockit, --start-from, --freeze-a and --kind")
+    entries, groups = load_tables(dictionary, "the dictionary"), _parse_subgroups(subgroups)
+    config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
+    if config is not None:
+        model = model or config.name_model()
+    if start := SavedAdapter.read(Path(start_from), warn=lambda _: None) if start_from else None:
+        model = model or start.base_model
+        if start.task is None and not model:
+            raise InvalidInputError(f"{start_from} does not name its base model; pass --model")
+        if layout := _get_layout(start):
+            kind, options = kind or layout["kind"], {**layout["options"], **(options or {})}
+            columns = {**_name_earlier_columns(layout, {**(columns or {}), **roles}), **(columns or {})}
+            if entries:
+                raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
+            entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
+    epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
+    if trainer != BUILTIN_TRAINER and plugin is None:
+        raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
+    if script and (plugin or flockit):
+        raise InvalidInputError(
+            "--script supplies the plugin and the adapter, so omit --plugin and --flockit"
+        )
+    if script and epsilon:
+        raise InvalidInputError(f"a script trains without differential privacy; {_OPT_OUT}")
+    with as_invalid_input(ValueError):
+        trainer_args = shlex.split(script_args) if isinstance(script_args, str) else list(script_args)
+    if "site" in roles:
+        raise InvalidInputError("draft has no keyword site; pass site_column, as to simulate")
+    if site_column is not None:
+        roles["site"] = site_column
+    cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
+    files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
+    installed = _install(Path(plugin), cache, warn) if plugin else None
+    source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
+    if start is not None:
+        # A PEFT folder's settings can depend on the base model's weights.
+        start = SavedAdapter.read(start.file, model_folder=folder, warn=warn)
+    packaged = None
+    if script:
+        # Imported late, because it needs torch.
+        from tier_local.extras.script_drafts import Script
+
+        packaged = Script.install(Path(script), kind, files, cache, warn, has_base_model=bool(model))
+        installed, kind, trainer = packaged.plugin, packaged.kind, SCRIPT_TRAINER
+    if (entries or groups) and "dictionary" not in get_data_keys(kind or DEFAULT_KIND):
+        raise InvalidInputError(
+            "--dictionary and --subgroup need a --kind; a chat task's subgroups are its strata"
+        )
+    suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
+    chosen = {
+        "model": source and str(source),
+        "rounds": rounds,
+        "plugin": installed and installed.wheel.digest,
+        "public_texts": public_texts and str(Path(public_texts).absolute()),
+        "data": {"kind": kind, "options": options or None},
+        "training": {
+            "secure_aggregation": secure_aggregation or None,
+            "trainer_args": trainer_args or None,
+        },
+        "aggregation": {"rule": "closest_majority"} if robust else None,
+    }
+    settings = merge_settings({"name": "my-task"}, chosen)
+    if trainer != BUILTIN_TRAINER:
+        # A script does a round's work, such as an epoch, in every inner round.
+        settings["training"] |= {"trainer": trainer, "inner_rounds": 1}
+    with as_invalid_input(ProtocolError):
+        if installed:
+            installed.wheel.require(kind or DEFAULT_KIND, trainer)
+        request = DraftRequest(
+            settings,
+            files,
+            named,
+            folder,
+            freeze_a,
+            warn,
+            epsilon is not None,
+            one_row_per_person,
+            max_tokens=config.values.cutoff_len if config else None,
+            blocks=blocks,
+            dictionary=entries,
+            subgroups=groups,
+        )
+        settings = merge_settings(settings, suggest(request))
+        if start is not None:
+            settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
+        if positive_label is not None or not (start and start.task):
+            settings = _order_labels(settings, positive_label, warn)
+        if epsilon is not None:
+            settings = _add_privacy(settings, cache, files, epsilon, delta, warn)
+        if model and not freeze_a:
+            rate = settings["training"]["learning_rate"]
+            settings["training"]["learning_rate"] = (
+                round(PRIVATE_RATE_FACTOR * rate, 6) if epsilon else limit_learning_rate(settings, rate)
+            )
+        if config is not None and folder is not None:
+            settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
+        sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
+        size = max(1, settings["hospital_size"] // max(1, len(sites)))
+        settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
+        settings = packaged.fit(settings) if packaged else settings
+        task = Task((parsed := Draft.parse(settings)).shorten().settings, cache)
+        if config is not None and epsilon is None:
+            config.warn_of_step_limits(parsed.to_spec().training, size, warn)
+    _require_start_fits(task, folder)
+    task = _plan_transfers(task, folder, warn)
+    _report(task, warn)
+    return task
+
+
+def draft_template(model: str, model_cache: Path) -> Task:
+    """Return a chat task for a language model without any data, from which a hub drafts other tasks.
+
+    It has the learning rate for classification, which the hub lowers for a task on free text.
+    """
+    source, folder = models.fetch_for_draft(model, model_cache)
+    settings = {"name": "template", "model": str(source), "data": {}}
+    request = DraftRequest(settings, (), {}, folder, freeze_a=False, warn=logger.warning)
+    return Task(merge_settings(settings, load_drafter(DEFAULT_KIND, folder, None)(request)), model_cache)
+
+
+def _choose_epsilon(
+    private: bool | None, epsilon: float | None, delta: float | None, *, is_from_scratch: bool
+) -> float | None:
+    """Return the task's ε; None if it has no differential privacy."""
+    if private is False and (epsilon, delta) != (None, None):
+        raise InvalidInputError("--no-private conflicts with --epsilon and --delta; omit one or the other")
+    if epsilon is None and (is_from_scratch if private is None else private):
+        return DEFAULT_EPSILON
+    if epsilon is None and delta is not None:
+        raise InvalidInputError("--delta needs --private or --epsilon")
+    return epsilon
+
+
+def _parse_subgroups(
+    given: Mapping[str, Sequence[object] | None] | Sequence[str],
+) -> dict[str, dict[str, Any]]:
+    """Return entries of `data.subgroups`: numbers are cut points, and texts are categories."""
+    if not isinstance(given, Mapping):
+        return {name: {} for name in ([given] if isinstance(given, str) else given)}
+    entries: dict[str, dict[str, Any]] = {}
+    for name, groups in given.items():
+        if not isinstance(groups, list | tuple | None):
+            raise InvalidInputError(f"subgroups: {name!r} needs a list of cut points or categories, or None")
+        entries[name] = (
+            {"categories" if isinstance(groups[0], str) else "cuts": list(groups)} if groups else {}
+        )
+    return entries
+
+
+def _order_labels(
+    settings: Settings, positive: str | int | None, warn: Callable[[str], None]
+) -> dict[str, Any]:
+    """Make the user's positive label the second of two, or else warn of a guess."""
+    labels, target = list(settings["data"].get("labels") or ()), settings["data"].get("target")
+    if positive is None:
+        if target and len(labels) == 2 and tuple(map(str.casefold, labels)) not in _PLAIN_POSITIVES:
+            warn(
+                f"warning: {target!r}: {labels[1]!r} is taken for the positive label; "
+                "name it with --positive-label"
+            )
+        return dict(settings)
+    label = match_label(parse_category("", positive), labels)
+    if len(labels) != 2 or label not in labels:
+        raise InvalidInputError(f"--positive-label must be one of two labels, but the task's are {labels}")
+    return merge_settings(settings, {"data": {"labels": sorted(labels, key=lambda each: each == label)}})
+
+
+def _get_subgroups(start: SavedAdapter) -> dict[str, dict[str, Any]]:
+    data = start.task.data.model_dump(mode="json", exclude_unset=True) if start.task else {}
+    return dict(data.get("subgroups", {}))
+
+
+def _get_layout(start: SavedAdapter) -> dict[str, Any]:
+    """Return the keys of an earlier task's `data` that its weights depend on, such as columns and scales."""
+    if start.task is None:
+        return {}
+    data = start.task.data
+    dictionary = data.model_dump(mode="json", include={"dictionary"}, exclude_unset=True)
+    return data.model_dump(mode="json", include={*data.layout_keys}) | dictionary
+
+
+def _name_earlier_columns(layout: Settings, named: Mapping[str, object]) -> dict[str, str]:
+    """Return the columns that an earlier model reads, for the roles that the user has not named."""
+    inputs = {"inputs": ",".join(layout["inputs"])} if layout["inputs"] else {}
+    event = {"event": layout["event"]} if "event" in layout else {}
+    return inputs | event | ({} if named.keys() & TARGET_ROLES else {"target": layout["target"]})
+
+
+def _continue_from(
+    start: SavedAdapter, settings: Settings, warn: Callable[[str], None], *, freeze_a: bool
+) -> dict[str, Any]:
+    """Replace the suggestions that an earlier adapter's weights depend on."""
+    adapter = start.settings.model_dump(mode="json", exclude_defaults=True, exclude={"freeze_a"})
+    changes: dict[str, Any] = {
+        "start_from": str(start.file.absolute()),
+        "adapter": {"freeze_a": freeze_a or None},
+    }
+    if (earlier := start.task) is None:
+        warn("warning: a PEFT folder does not prove its base model, or the order of its labels; check them")
+    else:
+        changes["base_model"] = {"precision": earlier.base_model.precision}
+        changes["data"] = _get_layout(start)
+        settings = merge_settings(settings, {"data": {"dictionary": None}})
+        if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
+            settings = merge_settings(settings, {"data": {"stratum_weights": None}})
+            changes["data"] |= earlier.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+        if earlier.data.tags.generates_text and adapter["method"] == "full":
+            # LoRA's rate would ruin the weights.
+            changes["training"] = {"learning_rate": earlier.training.learning_rate}
+    warn(
+        f"every network will get the weights in {start.file}, and no ε of this task covers the records "
+        "behind them. Each hospital has to approve the task with `--accept-weights initial-adapter`."
+    )
+    return merge_settings({**settings, "adapter": adapter}, changes)
+
+
+def _require_start_fits(task: Task, model_folder: Path | None) -> None:
+    """Refuse an earlier adapter that building the task would refuse."""
+    # Reading one with a known task has compared the base models' digests.
+    if (start := task.read_start(warn=lambda _: None)) is None or start.task is not None:
+        return
+    spec = Draft.parse(task.settings).to_spec()
+    start.convert(spec.adapter, _outline_adapter(task, spec, model_folder))
+
+
+def _outline_adapter(task: Task, spec: TaskSpec, model_folder: Path | None) -> Tensors:
+    """Return tensors with the names and shapes of the task's adapter."""
+    # Imported late, because it needs torch.
+    from tier_local.learning.training.adapters import outline_adapter
+
+    if spec.data.tags.generates_text and model_folder is not None and isinstance(spec.adapter, Lora | Ia3):
+        # A language model can take minutes to load.
+        return outline_adapter(spec.adapter, build_empty_model(model_folder))
+    return task.load_kind().create_initial_adapter(spec)
+
+
+def _plan_transfers(task: Task, model_folder: Path | None, warn: Callable[[str], None]) -> Task:
+    """Limit the inner rounds by the adapter's size, and show what a round transfers in both tiers."""
+    # Imported late, because it needs torch.
+    from tier_local.learning.models.language_model import ARCHITECTURE_ERRORS
+
+    spec = Draft.parse(task.settings).to_spec()
+    if not is_builtin_kind(spec.data.kind):
+        # A plugin's process that has seen records could put them into the tensors' shapes.
+        return task
+    try:
+        manifest = Manifest.from_tensors(_outline_adapter(task, spec, model_folder))
+    except (InvalidInputError, *ARCHITECTURE_ERRORS) as error:
+        # Building the task would fail too, but the author needs the draft in order to correct it.
+        warn(f"warning: cannot compute the adapter's size: {error}")
+        return task
+    spec = spec.model_copy(update={"manifest": manifest})
+    inner_rounds = limit_inner_rounds(spec, task.settings["hospital_size"])
+    if inner_rounds < spec.training.inner_rounds:
+        task = task.update(training={"inner_rounds": inner_rounds})
+        spec = Draft.parse(task.settings).to_spec().model_copy(update={"manifest": manifest})
+    warn(_describe_bytes(spec))
+    return task
+
+
+def _describe_bytes(spec: TaskSpec) -> str:
+    proposal_bytes = get_proposal_format(spec).file_bytes
+    lines = [
+        f"  {count:2} networks: {decimal(count_hospital_bytes(spec, count))} at each hospital, "
+        f"{decimal(count * count * proposal_bytes)} at the hub"
+        for count in (4, MAX_PROPOSERS)
+    ]
+    heading = (
+        f"model data per round, with inner_rounds = {spec.training.inner_rounds} "
+        f"(flat FedAvg would move {decimal(2 * spec.manifest.file_bytes)} at each hospital):"
+    )
+    return "\n".join([heading, *lines])
+
+
+def _report(task: Task, warn: Callable[[str], None]) -> None:
+    """Show what the task publishes, and how it protects patients."""
+    lines = (
+        f"  {key} = {json.dumps(value, ensure_ascii=False)}" for key, value in task.copied_values.items()
+    )
+    warn(
+        "\n".join(["every network can read what the draft took from your data:", *map(sanitize_line, lines)])
+    )
+    if not (privacy := task.settings.get("privacy")):
+        remedy = " To add it, pass --private (in Python, private=True)."
+        warn(f"warning: {WAIVER_NOTICE}{'' if 'trainer' in task.settings['training'] else remedy}")
+        return
+    warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
+    if (size := task.settings["hospital_size"]) < _FEW_PRIVATE_PATIENTS:
+        warn(
+            f"warning: with {size} {privacy['unit']}s per hospital, the noise may leave little to learn. "
+            f"If real hospitals have more, raise hospital_size in the draft. Otherwise, {_OPT_OUT}"
+        )
+
+
+def _name_columns(given: Mapping[str, object]) -> dict[str, str]:
+    named = {}
+    for role, names in given.items():
+        if not (isinstance(names, Sequence) and all(isinstance(name, str) for name in names)):
+            raise InvalidInputError(f"{role}: expected a column's name; change settings with Task.update")
+        named[role] = names if isinstance(names, str) else ",".join(names)
+    return named
+
+
+def _separate_sites(
+    files: list[RowFile], site: str | None, named: Mapping[str, str], warn: Callable[[str], None]
+) -> tuple[list[RowFile], str | None]:
+    """Return the files without their site column, and its name, which is guessed if `site` is None."""
+    header = Header(files[0])
+    if site is None:
+        taken = {header.find([name.strip()]) for names in named.values() for name in names.split(",")}
+        if site := header.find(name for name in SITE_COLUMNS if header.find([name]) not in taken):
+            warn(
+                f"{site!r} is taken for the site column, so the model does not read it; "
+                'to undo, pass --column site= (in Python, site_column="")'
+            )
+    elif site and not header.find([site]):
+        raise InvalidInputError(f"{files[0].path} has no site column {site!r} (site_column)")
+    return (PooledTable.separate_sites(files, site, named), site) if site else (files, None)
+
+
+def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:
+    with tempfile.TemporaryDirectory() as scratch:
+        wheel = build_wheel(plugin, Path(scratch)) if plugin.is_dir() else plugin
+        return install_plugin(read_wheel(wheel), cache, progress)
+
+
+def _add_privacy(
+    settings: Settings,
+    cache: Path,
+    files: list[RowFile],
+    epsilon: float,
+    delta: float | None,
+    warn: Callable[[str], None],
+) -> dict[str, Any]:
+    """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
+    kind = (task := Task(settings, cache)).load_kind()
+    contradictions: list[str] = []
+    checked = check_data(kind, files, task.columns, on_contradictions=contradictions.extend)
+    for each in contradictions:
+        warn(f"warning: registration would refuse this data: {each}")
+    unit, units = "patient", len(set(checked.patients))
+    if not units:
+        unit, units = "record", len(checked.lines)
+    if (delta or DEFAULT_DELTA) * units >= 1:
+        raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
+    changes = {
+        "hospital_size": units,
+        "privacy": {"epsilon": epsilon, "delta": delta, "unit": unit},
+        "training": {"epochs": None, "batch_size": None},
+        "min_improvement": None,
+    }
+    settings = merge_settings(settings, changes)
+    try:
+        if (spec := Draft.parse(settings).to_spec()).plugin:
+            # Only its model shows whether a plugin's kind mixes patients.
+            kind.create_initial_adapter(spec)
+    except (ProtocolError, InvalidInputError) as error:
+        raise InvalidInputError(f"{error}. To train without differential privacy, {_OPT_OUT}") from error
+    return settings

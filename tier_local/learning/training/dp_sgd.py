@@ -1,0 +1,217 @@
+"""The gradient of a DP-SGD step (arXiv:1607.00133), with the patient as the unit (arXiv:2407.07737).
+
+A patient's contribution must depend on no other patient. By default each one therefore gets passes of their
+own, which is correct for every model, adapter and precision. Where a model has `per_example_layers`, patients
+with one example of the same length share a pass, without packing or padding.
+
+Shapes: B patients in a pass, S labels.
+"""
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import zip_longest
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor, nn
+
+from tier_local.common.devices import upload
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.loss_scaling import LossScaler
+from tier_local.learning.training.task_model import AnyExample, TaskModel
+from tier_local.privacy.noise import sample_gaussian, sample_index
+
+_MAX_PER_EXAMPLE_BYTES = 256 << 20
+_NOISE_BLOCK_SIZE = 1 << 16
+
+
+def sum_clipped_gradients(
+    model: TaskModel[Any],
+    patients: Sequence[Sequence[AnyExample]],
+    clip_norm: float,
+    micro_batch_size: int,
+    before_pass: Callable[[], None],
+    boundary: ErrorBoundary,
+    split: Callable[[AnyExample], Sequence[AnyExample]] = lambda example: [example],
+) -> int:
+    """Set the model's gradients to the sum of the patients' clipped gradients.
+
+    A patient's loss is the mean over their target tokens or examples. A gradient that fails or is not finite
+    counts as zero. Every trainable parameter gets a gradient, even an unused one, which would otherwise show.
+
+    Args:
+        model: The model, after `prepare_training`.
+        patients: The examples of each sampled patient. There may be none.
+        clip_norm: The limit on the L2 norm of a patient's gradient, over all parameters together.
+        micro_batch_size: The most examples in one pass.
+        before_pass: Called before each forward and backward pass. May raise.
+        boundary: Catches the errors in a patient's passes.
+        split: Returns an example's windows. That can exhaust the memory, so it runs within the boundary.
+
+    Returns:
+        The number of patients who counted as zero.
+    """
+    parameters = model.adapter.list_trainable()
+    totals, dropped = [torch.zeros_like(each) for each in parameters], 0
+    groups = deque(_group_patients(model, patients, micro_batch_size))
+    before_pass = boundary.exempt(before_pass)
+    while groups:
+        group = groups.popleft()
+        if model.shared_pass_rows and len(group[0]) == 1 and model.can_share_pass(group[0][0]):
+            examples = [example for (example,) in group]
+            compute = partial(_compute_in_random_rows, model, examples, model.shared_pass_rows, before_pass)
+        elif len(group) == 1:
+            compute = partial(_compute_alone, model, group[0], split, micro_batch_size, before_pass)
+        else:
+            examples = [example for (example,) in group]
+            compute = partial(_compute_in_shared_passes, model, examples, before_pass)
+        if (gradients := boundary.attempt("a gradient", compute)) is None:
+            if len(group) == 1:
+                dropped += 1
+            else:
+                # One patient's error must not silence those who shared the pass.
+                groups.extend([patient] for patient in group)
+            continue
+        # Row by row, because a float32 norm over millions of values comes out too small.
+        row_norms = [torch.linalg.vector_norm(each, dim=-1).reshape(len(group), -1) for each in gradients]
+        norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
+        if diverged := int((~norms_B.isfinite()).sum()):
+            gradients = [each.nan_to_num_(0, 0, 0) for each in gradients]
+        factors_B = _compute_factors(model, gradients, norms_B, clip_norm)
+        for total, gradient in zip(totals, gradients, strict=True):
+            total.add_(torch.tensordot(factors_B, gradient, dims=1))
+        dropped += diverged
+    for parameter, total in zip(parameters, totals, strict=True):
+        parameter.grad = total
+    return dropped
+
+
+def add_noise(parameters: Sequence[Tensor], std: float) -> None:
+    """Add fresh Gaussian noise to every value of the parameters' gradients."""
+    for parameter in parameters:
+        assert parameter.grad is not None
+        parameter.grad = parameter.grad.contiguous()
+        for block in torch.split(parameter.grad.view(-1), _NOISE_BLOCK_SIZE):
+            # Rounding a float64 sum discards the low bits that can betray its terms (Mironov 2012).
+            block.copy_(block.double() + upload(sample_gaussian(len(block), std), block.device))
+
+
+def _compute_factors(
+    model: TaskModel[Any], gradients: Sequence[Tensor], norms_B: Tensor, clip_norm: float
+) -> Tensor:
+    """Return the factor that gives each patient's gradient a norm of at most `clip_norm`."""
+    if model.calibrated_bias is None:
+        return (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
+    # The bias's gradient is the error, probabilities - label, whose norm is at most √2. The whole norm is
+    # proportional to it, so the factor does not depend on the label, and rare labels keep their weight.
+    pairs = list(zip(model.adapter.list_trainable(), gradients, strict=True))
+    errors_BS = next(gradient for parameter, gradient in pairs if parameter is model.calibrated_bias)
+    errors_B: Tensor = torch.linalg.vector_norm(errors_BS, dim=1) / math.sqrt(2)
+    if model.baseline_hazards is not None:
+        # Only the rest is proportional. With the whole norm, early events would outweigh late ones.
+        rest = [each.flatten(1) for parameter, each in pairs if parameter is not model.baseline_hazards]
+        errors_B = errors_B / torch.linalg.vector_norm(torch.cat(rest, dim=1), dim=1) * norms_B
+    # The limit matters only if the norm underflows.
+    return clip_norm * (errors_B.clamp(max=1) / norms_B).clamp(max=1).nan_to_num(0)
+
+
+def _group_patients(
+    model: TaskModel[Any], patients: Sequence[Sequence[AnyExample]], micro_batch_size: int
+) -> Iterator[Sequence[Sequence[AnyExample]]]:
+    # With padding, an adapter that overflows on the padding token would let one long record silence others.
+    by_length = defaultdict(list)
+    for patient in patients:
+        if len(patient) == 1 and model.can_share_pass(patient[0]):
+            by_length[patient[0].length].append(patient)
+        else:
+            yield [patient]
+    gradient_bytes = sum(each.nbytes for each in model.adapter.list_trainable())
+    size = max(1, min(micro_batch_size, _MAX_PER_EXAMPLE_BYTES // gradient_bytes))
+    for similar in by_length.values():
+        yield from (similar[start : start + size] for start in range(0, len(similar), size))
+
+
+def _compute_alone(
+    model: TaskModel[Any],
+    whole_examples: Sequence[AnyExample],
+    split: Callable[[AnyExample], Sequence[AnyExample]],
+    micro_batch_size: int,
+    before_pass: Callable[[], None],
+) -> list[Tensor]:
+    """Return one patient's gradient for each trainable parameter, `(1, ...)`."""
+    examples = [window for each in whole_examples for window in split(each)]
+    parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
+    budget, lengths = model.budget.copy(), [each.length for each in examples]
+
+    def run_pass(loss_scale: float, rows: slice) -> Tensor:
+        before_pass()
+        return model.backward(examples[rows], np.full(len(examples[rows]), loss_scale / targets))
+
+    def backward(loss_scale: float) -> NDArray[np.float64]:
+        discard = model.adapter.module.zero_grad
+        losses = budget.accumulate(partial(run_pass, loss_scale), lengths, micro_batch_size, discard)
+        return torch.cat(losses).cpu().numpy()
+
+    # A new scaler, so that one patient's overflow does not change the precision for the next.
+    LossScaler(parameters, model.dtype).compute_gradients(backward)
+    return [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
+
+
+def _compute_in_shared_passes(
+    model: TaskModel[Any], examples: Sequence[AnyExample], before_pass: Callable[[], None]
+) -> list[Tensor]:
+    """Return the examples' gradients, `(B, ...)`, from as few passes as the token budget allows."""
+
+    def run_pass(rows: slice) -> list[Tensor]:
+        before_pass()
+        return _compute_together(model, examples[rows])
+
+    passes = [each for _, each in model.budget.copy().map(run_pass, [each.length for each in examples])]
+    return passes[0] if len(passes) == 1 else [torch.cat(parts) for parts in zip(*passes, strict=True)]
+
+
+def _compute_in_random_rows(
+    model: TaskModel[Any], examples: Sequence[AnyExample], rows: int, before_pass: Callable[[], None]
+) -> list[Tensor]:
+    """Return the examples' gradients in random order, `(B, ...)`, from passes of a fixed size.
+
+    A matrix product rounds differently in each row and at each size, and a crafted parent can amplify that.
+    So each example draws its own row, instead of taking the one that the others leave.
+    """
+    queues: list[list[AnyExample]] = [[] for _ in range(rows)]
+    for example in examples:
+        queues[sample_index(rows)].append(example)
+    passes = []
+    for batch in zip_longest(*queues):
+        before_pass()
+        gradients = _compute_together(model, [examples[0] if each is None else each for each in batch])
+        used = [row for row, each in enumerate(batch) if each is not None]
+        passes.append([each[used] for each in gradients])
+    return [torch.cat(parts) for parts in zip(*passes, strict=True)]
+
+
+def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> list[Tensor]:
+    """Return each example's gradient for each trainable parameter, `(B, ...)`, from one pass."""
+    from opacus.grad_sample import compute_linear_grad_sample
+
+    gradients: dict[Tensor, Tensor] = {}
+
+    def on_backward(layer: nn.Module, inputs: Tensor, backprops: Tensor) -> None:
+        gradients.update(compute_linear_grad_sample(layer, [inputs], backprops))
+
+    def on_forward(layer: nn.Module, args: tuple[Tensor], output: Tensor) -> None:
+        if args[0].shape[:-1] not in ((len(examples),), (len(examples), examples[0].length)):
+            raise RuntimeError("a layer did not get one row per example, so patients cannot be clipped")
+        output.register_hook(partial(on_backward, layer, args[0].detach()))  # type: ignore[no-untyped-call]
+
+    with ExitStack() as stack:
+        stack.enter_context(model.separate_rows())
+        for layer in model.per_example_layers:
+            stack.enter_context(layer.register_forward_hook(on_forward))
+        model.backward(examples, 1 / np.array([model.count_targets([each]) for each in examples]))
+    return [gradients[each] for each in model.adapter.list_trainable()]

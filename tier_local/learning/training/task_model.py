@@ -1,0 +1,213 @@
+"""The interface through which the training loop sees a model.
+
+Shapes: B examples, W windows.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.data import Data
+from tier_local.common.devices import AttnImplementation
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.training.token_budget import TokenBudget
+
+if TYPE_CHECKING:
+    import torch
+
+    from tier_local.learning.training.adapters import AttachedAdapter
+
+Scores = Mapping[str, float]
+"""A model's results for one example, by name."""
+LOSS, LOG_ODDS = "loss_nats", "log_odds"
+"""The score that every example has, and the one that it also has in a task with two labels."""
+ProgressCallback = Callable[[int, int], None]
+"""Called with `(done, total)` after every step or batch and before every micro-batch. May raise."""
+
+
+class AnyExample(Protocol):
+    """One record in the form that a model takes: a dataclass of arrays and numbers, compared by identity."""
+
+    @property
+    def stratum(self) -> int:
+        """Index of the record's stratum, which in a classification task is its label."""
+
+    @property
+    def label_offsets(self) -> NDArray[np.float64] | None:
+        """A site's offset for each label, which the model adds to this example's logits."""
+
+    @property
+    def logit_scale(self) -> float:
+        """The factor on the logits before `label_offsets` are added. A batch's examples share it."""
+
+    @property
+    def length(self) -> int:
+        """The tokens or input values, by which examples are sorted and divided into micro-batches."""
+
+    def to_bytes(self) -> bytes:
+        """Serialize the example with a length prefix, for hashing a dataset."""
+
+    def to_json(self) -> Mapping[str, object]:
+        """Return the example as a JSON object, for a plugin's trainer."""
+
+
+ExampleT = TypeVar("ExampleT", bound=AnyExample)
+
+
+def average_windows(
+    losses_W: NDArray[np.float64], targets_W: Sequence[int], sizes: Sequence[int]
+) -> NDArray[np.float64]:
+    """Return each example's mean loss per target, given its windows' losses and how many windows it has."""
+    owners_W = np.repeat(range(len(sizes)), sizes)
+    shares_W = np.array(targets_W) / np.bincount(owners_W, targets_W)[owners_W]
+    return np.bincount(owners_W, losses_W * shares_W).astype(np.float64)
+
+
+class TaskModel(ABC, Generic[ExampleT]):
+    """A task's model on one device, which computes each example's negative log-likelihood.
+
+    Attributes:
+        adapter: The weights that the task trains.
+        dtype: The dtype of the activations.
+        budget: Limits the size of every pass. The caller of `backward` applies it; other methods do so
+            themselves.
+        per_example_layers: Linear layers that hold all trainable weights, and from which DP-SGD may take
+            per-example gradients in a shared pass. Empty unless the model is known never to mix its rows.
+        shared_pass_rows: Pad every such pass to this many rows, so that not even rounding depends on other
+            patients. None for a model whose rows are too costly for that.
+        calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
+        baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
+    """
+
+    adapter: AttachedAdapter
+    dtype: torch.dtype
+    budget: TokenBudget
+    per_example_layers: Sequence[torch.nn.Module] = ()
+    shared_pass_rows: int | None = None
+    calibrated_bias: torch.Tensor | None = None
+    baseline_hazards: torch.Tensor | None = None
+
+    def separate_rows(self) -> AbstractContextManager[None]:
+        """Return a context in which `per_example_layers` get one row for each example."""
+        return nullcontext()
+
+    def can_share_pass(self, example: ExampleT) -> bool:
+        """Return whether DP-SGD may put an example into one pass with other patients' of the same length."""
+        return bool(self.per_example_layers)
+
+    def prepare_training(
+        self, examples: Sequence[ExampleT], needed: Sequence[int], round_examples: int
+    ) -> list[ExampleT]:
+        """Return examples in the form that `backward` takes.
+
+        Args:
+            examples: All of the site's training examples.
+            needed: The indices of those to return.
+            round_examples: Steps × batch size of the whole round, which decides whether to use a cache.
+        """
+        return [examples[index] for index in needed]
+
+    def count_targets(self, batch: Sequence[ExampleT]) -> int:
+        """Return the number of terms in a batch's summed loss: its examples, or their target tokens."""
+        return len(batch)
+
+    def measure_outside_peak_bytes(self) -> int:
+        """Return the peak memory of another process in which the model runs; 0 if it runs in this one."""
+        return 0
+
+    @abstractmethod
+    def backward(self, batch: Sequence[ExampleT], weights_B: NDArray[np.float64]) -> torch.Tensor:
+        """Accumulate the gradient of the weighted sum of losses, in one pass.
+
+        Returns:
+            Each example's mean loss in nats, float64 `(B,)`. It may stay on a GPU, since reading it makes
+            the host wait.
+        """
+
+    @abstractmethod
+    def evaluate(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[ExampleT],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, NDArray[np.float64]]:
+        """Return each adapter's loss for every example. See `Learner.evaluate_per_example`."""
+
+
+class ShardedModel(TaskModel[ExampleT]):
+    """One rank's part of a model under FSDP. Every pass gathers the blocks from all ranks.
+
+    Attributes:
+        lowest_block: The sharded block with which every pass starts.
+    """
+
+    lowest_block: torch.nn.Module
+
+    @abstractmethod
+    def run_dummy_pass(self) -> None:
+        """Run a forward pass without an example, so that the other ranks get this rank's shards."""
+
+
+class ModelLoader(ABC, Generic[ExampleT]):
+    """The part of a task's kind that training needs."""
+
+    data: Data
+
+    def count_labels(self, examples: Sequence[ExampleT]) -> NDArray[np.int64] | None:
+        """Return how often each of the model's logits is the target; None turns logit adjustment off."""
+        if not self.data.labels:
+            return None
+        return np.bincount([each.stratum for each in examples], minlength=len(self.data.labels))
+
+    def split_example(self, example: ExampleT) -> Sequence[ExampleT]:
+        """Return the windows in which `TaskModel.backward` takes a long example; by default, itself."""
+        return [example]
+
+    def build_synthetic_example(self, stratum: int) -> ExampleT | None:
+        """Return an example from no record, as large as the task allows; None skips a site's self-test."""
+        return None
+
+    @abstractmethod
+    def load_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> TaskModel[ExampleT]:
+        """Load the model onto a device. Raises `InvalidInputError` if it does not fit the task."""
+
+    def score_examples(
+        self,
+        model: Any,
+        adapter: Tensors,
+        examples: Sequence[ExampleT],
+        progress: ProgressCallback,
+        *,
+        generate: bool,
+        separately: bool,
+    ) -> Sequence[Scores]:
+        """Return each example's results for a validation; by default, only its loss.
+
+        Args:
+            model: The result of `load_model`.
+            adapter: The trained weights.
+            examples: At least one example.
+            progress: Called between batches.
+            generate: Whether to include the scores for which a language model must write a completion.
+            separately: Never put two examples into one batch.
+        """
+        losses = model.evaluate({"model": adapter}, examples, progress, separately=separately)
+        return [{LOSS: float(each)} for each in losses["model"]]
+
+    def load_sharded_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> ShardedModel[ExampleT]:
+        """Load this rank's shard of the model. Raises `InvalidInputError` if it cannot be sharded."""
+        raise InvalidInputError(f"a {spec.data.kind} model cannot be sharded")

@@ -1,0 +1,1 @@
+"""Running NVFlare's long-lived server and sites, and jobs on them."""
