@@ -61,7 +61,7 @@ def submit(
         raise bad_input(f"{task} is already built; --out and --rounds need its draft", "bad_usage")
     with TemporaryDirectory() as scratch:
         built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
-        if built.spec.privacy is None:
+        if not built.spec.has_noisy_updates:
             print_status(f"warning: {WAIVER_NOTICE}")
         if hub is not None:
             print_status(built.terms.describe_fault_tolerance())

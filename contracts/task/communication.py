@@ -17,7 +17,7 @@ def compresses_inner_rounds(spec: TaskSpec) -> bool:
     """
     training = spec.training
     is_plain_fedavg = training.workflow == "fedavg" and not (
-        training.gradient_averaging or training.secure_aggregation or spec.privacy
+        training.gradient_averaging or training.secure_aggregation or spec.has_noisy_updates
     )
     return is_plain_fedavg and isinstance(spec.compression, QuantizedDelta)
 

@@ -172,6 +172,36 @@ class TaskSpec(SpecModel):
             Feature.OUTER_OPTIMISER: not isinstance(self.outer_optimiser, NoOuterOptimiser),
         }
 
+    # What differential privacy means for other code, which asks these instead of testing `privacy`.
+
+    @property
+    def has_noisy_updates(self) -> bool:
+        """Whether sites train with DP-SGD, which samples patients and adds noise to every step."""
+        return self.privacy is not None
+
+    @property
+    def has_noisy_losses(self) -> bool:
+        """Whether the loss sums and counts of a site's vote have noise, so that they can have any value."""
+        return self.privacy is not None
+
+    @property
+    def isolates_patients(self) -> bool:
+        """Whether nothing that is computed for one patient may depend on another's records.
+
+        That excludes batch statistics, shared padding, exact label counts, and a split that balances strata.
+        """
+        return self.privacy is not None
+
+    @property
+    def limits_validations(self) -> bool:
+        """Whether each validation spends one of a fixed number at every hospital that takes part."""
+        return self.privacy is not None
+
+    @property
+    def is_calibrated(self) -> bool:
+        """Whether the task has `privacy.calibrated`."""
+        return self.privacy is not None and self.privacy.calibrated
+
     @property
     def keeps_optimizer(self) -> bool:
         """Whether a site's optimizer continues from one inner round to the next, for the whole task.
@@ -180,7 +210,7 @@ class TaskSpec(SpecModel):
         paid for would reach a private one, and a server could silence all but one site of a masked sum
         (arXiv:2111.07380). Format 2 was approved with a new optimizer in every inner round.
         """
-        is_protected = self.privacy is not None or self.training.secure_aggregation
+        is_protected = self.has_noisy_updates or self.training.secure_aggregation
         is_local = not self.training.gradient_averaging
         return is_local and not is_protected and self.schema_version != "collegium.task/2"
 
@@ -202,7 +232,7 @@ class TaskSpec(SpecModel):
             exclude_none=True,
         )
         # A stagnant round says little if scores have noise, or if a held learning rate has yet to fall.
-        if self.privacy is not None or self.training.schedule.shape == "warmup_stable_decay":
+        if self.has_noisy_losses or self.training.schedule.shape == "warmup_stable_decay":
             own["early_stopping_rounds"] = 0
         if limits := list(filter(None, (self.training.schedule.rounds, self.max_rounds))):
             own["rounds"] = min(*limits, MAX_ROUNDS)

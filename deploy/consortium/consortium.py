@@ -197,7 +197,7 @@ class Consortium:
             read_records(folder / TRAINING_FILE, spec.data)
             heldout = read_records(folder / HELDOUT_FILE, spec.data)
             patients = {record.patient or record.identity for record in heldout}
-            if spec.privacy is not None or len(patients) >= policy.min_group_records:
+            if spec.has_noisy_losses or len(patients) >= policy.min_group_records:
                 strata.update(record.stratum for record in heldout)
         if not strata:
             raise InvalidInputError(

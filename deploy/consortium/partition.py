@@ -137,8 +137,8 @@ def write_partition(
     partition: Partition,
     folder: Path,
     *,
-    is_private: bool = False,
-    validates_only: bool = False,
+    isolates_patients: bool = False,
+    allow_empty: bool = False,
 ) -> DataFolders:
     """Write each hospital's records to `folder/NETWORK/HOSPITAL`, holding out those that a real one would.
 
@@ -146,8 +146,8 @@ def write_partition(
         checked: The usable records.
         partition: Indices into them.
         folder: Receives the tree.
-        is_private: Whether the task has differential privacy.
-        validates_only: Whether the hospitals only validate, so that any number of records will do.
+        isolates_patients: The task spec's property of this name.
+        allow_empty: Accept any number of records, as for hospitals that only validate.
 
     Raises:
         InvalidInputError: A hospital has too few records to hold any out.
@@ -166,8 +166,8 @@ def write_partition(
                     own,
                     folder / network / site,
                     pseudonyms,
-                    is_private=is_private,
-                    validates_only=validates_only,
+                    isolates_patients=isolates_patients,
+                    allow_empty=allow_empty,
                 )
             except InvalidInputError as error:
                 raise InvalidInputError(f"{network}/{site} has {len(indices)} records: {error}") from error

@@ -239,7 +239,7 @@ def _place_records(
         f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
     )
     print_status(f"records: {', '.join(sizes)}")
-    return write_partition(checked, partition, folder, is_private=task.spec.privacy is not None)
+    return write_partition(checked, partition, folder, isolates_patients=task.spec.isolates_patients)
 
 
 def _check_rows(
@@ -283,7 +283,11 @@ def _add_external(
         checked.strata, checked.patients, sites or [_EXTERNAL] * len(checked.lines), networks
     )
     written = write_partition(
-        checked, partition, folder / f".{_EXTERNAL}", is_private=bool(task.spec.privacy), validates_only=True
+        checked,
+        partition,
+        folder / f".{_EXTERNAL}",
+        isolates_patients=task.spec.isolates_patients,
+        allow_empty=True,
     )
     merged = {name: dict(each) for name, each in training.items()}
     for name, hospitals in written.items():

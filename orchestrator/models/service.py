@@ -125,7 +125,7 @@ def build_model_card(
         "evaluated_by_admin": bool(results),
         "no_clinical_validation": True,
         "aggregates_unchecked": bool(unit[AggregateRepository].list_unchecked(ancestors)),
-        "no_differential_privacy": spec.privacy is None,
+        "no_differential_privacy": not spec.has_noisy_updates,
         "reports_missing": any(each.rounds_accepted and each.report is None for each in networks),
         "not_validated": model.validation is None,
     }

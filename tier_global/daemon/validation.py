@@ -226,7 +226,7 @@ def _run_job(
             purpose=secrets.token_hex(16) if earlier else f"validation:{task}",
         )
         min_sites = earlier.statistics.sites if earlier else 1
-        if earlier and earlier.absent_sites and spec.privacy:
+        if earlier and earlier.absent_sites and spec.limits_validations:
             # Keep the others' budget until an absent hospital is back.
             min_sites += 1
         return backend.validate(job, {state.parent_digest: model}, model.with_name("out"), min_sites)

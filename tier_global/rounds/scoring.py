@@ -271,7 +271,7 @@ def compute_harm_scale(spec: TaskSpec, round_number: int) -> float:
     schedule, is_classifier = spec.training.schedule, spec.data.labels and not spec.data.tags.generates_text
     # A task without labels has a narrow tolerance already. A language model's honest scores vary as much in
     # late rounds, and so does a private vote's noise.
-    if schedule.rounds is None or not is_classifier or spec.privacy is not None:
+    if schedule.rounds is None or not is_classifier or spec.has_noisy_losses:
         return 1
     return max(1, _LATE_LR_RATIO / schedule.compute_decay((round_number - 0.5) / schedule.rounds))
 
@@ -296,10 +296,10 @@ def score_aggregate(
     score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
     schedule = spec.training.schedule
     is_rate_held = schedule.shape == "warmup_stable_decay" and round_number < (schedule.rounds or 0)
-    is_noisy = is_rate_held or (spec.privacy is not None and spec.is_from_scratch)
+    is_noisy = is_rate_held or (spec.has_noisy_losses and spec.is_from_scratch)
     if is_noisy and -tolerance_micronats <= score < 0:
         return 0
-    if score < 0 and spec.privacy is None and _is_untrained(spec, parent):
+    if score < 0 and not spec.has_noisy_losses and _is_untrained(spec, parent):
         return 0 if score >= -min(tolerance_micronats, _MAX_CHANCE_MICRONATS) else score
     return score
 
@@ -318,7 +318,7 @@ def _plan_probes(
     step, others = spec.data.tags.score_step, {at: each for at, each in usable.items() if each.node != voter}
     probes = {at: [_Probe(build(f"step-{at}", (each, step)))] for at, each in others.items()}
     # In a private vote, the lower of two noisy gains would refuse honest proposals.
-    if spec.privacy is None and _is_untrained(spec, parent):
+    if not spec.has_noisy_losses and _is_untrained(spec, parent):
         for at, each in others.items():
             probes[at].append(_Probe(build(f"head-{at}", (each, step), is_head_only=True)))
     # LoRA's factors hide nothing if only their products are averaged.
@@ -330,11 +330,11 @@ def _plan_probes(
         if own and _compute_norm(each, parent) > max_norm:
             mixed = build(f"mix-{at}", (own, _OWN_STEP), (each, _MIXED_STEP))
             probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP)), step / _MIXED_STEP))
-        elif not own and step != _MIXED_STEP and spec.privacy is None:
+        elif not own and step != _MIXED_STEP and not spec.has_noisy_losses:
             probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP)), scale=step / _MIXED_STEP))
     # A second job would spend the votes that a private task's budget keeps for aborted rounds. So a long
     # update keeps only its mix, whose step exceeds its share of so large a mean. `own` is one more.
-    if spec.privacy is not None and sum(map(len, probes.values())) + 1 > MAX_CONTRIBUTIONS:
+    if spec.has_noisy_losses and sum(map(len, probes.values())) + 1 > MAX_CONTRIBUTIONS:
         return {at: each[-1:] for at, each in probes.items()}
     return probes
 

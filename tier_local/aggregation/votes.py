@@ -24,7 +24,7 @@ def restore_record_count(total: StratumSums, records: Sequence[int]) -> StratumS
 
 def sum_votes(spec: TaskSpec, sums: Sequence[StratumSums]) -> StratumSums:
     """Add up the sites' loss sums for one adapter, each with its capped weight."""
-    if spec.privacy is not None:
+    if spec.has_noisy_losses:
         # Noise can make a count tiny. The lower cap would shrink the others' sums, but not that noise.
         return StratumSums.total(sums)
     records = [each.records for each in sums]

@@ -219,8 +219,8 @@ def check(
             checked,
             out,
             [pseudonyms[each] for each in patients],
-            is_private=is_private,
-            validates_only=validates_only,
+            isolates_patients=is_private,
+            allow_empty=validates_only,
         )
     text = format_check_report(report := checked.summarize(split, detector))
     text += f"\n{terms.describe_fault_tolerance()}"

@@ -882,7 +882,7 @@ class Hospital:
             require_known_patients(checked.layouts, one_row_per_person=not hashes)
         validates_only = self.read_policy().validates_only(spec.digest)
         split, files = split_lines(
-            checked, hashes, is_private=bool(spec.privacy), validates_only=validates_only
+            checked, hashes, isolates_patients=spec.isolates_patients, allow_empty=validates_only
         )
         check = DatasetCheck(
             time_unix_s=int(time.time()),

@@ -176,7 +176,7 @@ def _list_caveats(spec: TaskSpec, initial: Tensors, records: Selection) -> Itera
         yield f"{ALONE} started from a new initial adapter, because this machine cannot recompute the task's"
     if spec.training.trainer != BUILTIN_TRAINER:
         yield f"{ALONE} and {PERSONALIZED} used the built-in trainer, not {spec.training.trainer}"
-    if spec.privacy is not None:
+    if spec.has_noisy_updates:
         yield f"{ALONE} and {PERSONALIZED} were trained without noise, so no ε covers them"
 
 

@@ -17,7 +17,6 @@ from typing import BinaryIO, Literal, NamedTuple, Protocol, TypeVar
 from contracts.adapter.manifest import Buffer
 from contracts.errors import ProtocolError
 from contracts.job import Job, JobKind
-from contracts.protocol.terms import MAX_ROUNDS
 from contracts.traffic import Traffic
 from tier_local.common.errors import DeadlineExceededError, InnerRoundError, check_deadline
 from tier_local.common.files import mmap_copy
@@ -40,13 +39,9 @@ from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
-from tier_local.site.policy.approval import DEFAULT_USES
-from tier_local.site.policy.schema import VALIDATION_USES
 from tier_local.site.settings import SITE_LOG_FILE, SiteFile
 from tier_local.site.simulated import (
-    ApprovalOptions,
-    create_simulated_hospital,
-    find_opt_ins,
+    add_default_policy,
 )
 
 _WORK_FOLDER = ".simulator"
@@ -173,23 +168,6 @@ class InProcessRunner:
         self._host.close()
 
 
-def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Site:
-    """Give a site that names no policy the default one, with its consent to this job."""
-    if site.policy_file is not None:
-        return site
-    assert site.data_folder is not None
-    peers = [each.name for each in network.training_sites]
-    opt_ins = {} if site.validates_only else find_opt_ins(job.spec, peers, job.destination)
-    if opt_ins:
-        _log.warning("%s has the default policy, except for: %s", site.name, ", ".join(opt_ins))
-    # The hospital exists for this job only, whose caller hands it the records and the weights.
-    uses = VALIDATION_USES if site.validates_only else DEFAULT_USES
-    approval = ApprovalOptions(min(job.round_number, MAX_ROUNDS), uses, accepts_initial_adapter=True)
-    return create_simulated_hospital(
-        out / _HOSPITALS_FOLDER / site.name, site.name, site.data_folder, job.spec, opt_ins, approval
-    )
-
-
 def _show_local_logs(folder: Path, *, has_failed: bool) -> None:
     """Warn of what these hospitals tell only their own staff: causes of failure, and skipped records."""
     for file in sorted(folder.glob(f"*/state/{SITE_LOG_FILE}")):
@@ -232,7 +210,9 @@ class _LocalSites:
         self._latest: dict[str, Progress] = {}
         unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
         self._write_progress(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
-        hospitals = [_add_default_policy(network, site, job, out) for site in network.sites]
+        hospitals = [
+            add_default_policy(network, site, job, out / _HOSPITALS_FOLDER) for site in network.sites
+        ]
         self._files = {site.name: build_site_file(network, site, self.work) for site in hospitals}
         self._roster = network.build_roster(job.deadline_unix_s)
 

@@ -113,7 +113,7 @@ class ReplyReader:
             raise JobFailedError("the reply's loss sums do not match the job's adapters")
         vote = {name: each.to_stratum_sums(strata) for name, each in sums.items()}
         # An unlimited sum would defeat the cap on a site's weight. Noise, however, has no limit.
-        if self.job.spec.privacy is None and not all(each.is_possible for each in vote.values()):
+        if not self.job.spec.has_noisy_losses and not all(each.is_possible for each in vote.values()):
             raise JobFailedError("the reply has a loss sum that its number of records cannot have")
         return vote
 

@@ -166,7 +166,7 @@ def _aggregate_losses(spec: TaskSpec, sums: Sequence[Vote]) -> Outcome:
     totals = {name: sum_votes(spec, [each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}
-    if spec.privacy is not None:
+    if spec.has_noisy_losses:
         # Noise can make losses negative. Shifting all of them keeps their differences, which decide a vote.
         lowest = float(np.nanmin([0.0, *losses.values()]))
         losses = {name: loss - lowest for name, loss in losses.items()}

@@ -4,18 +4,20 @@ Their keys are derived from their names. That makes a simulation reproducible, a
 """
 
 import hashlib
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.common.system.files import atomic_write, locked_folder
-from contracts.job import GrantedUse
+from contracts.job import GrantedUse, Job
+from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
-from tier_local.common.network import Site
+from tier_local.common.network import Network, Site
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy import consent
 from tier_local.site.policy.approval import (
@@ -37,6 +39,8 @@ from tier_local.site.policy.schema import (
     find_privacy_gap,
     read_policy,
 )
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -157,4 +161,21 @@ def create_simulated_hospital(
         state_folder=state_folder,
         validates_only=approval.uses == VALIDATION_USES,
         log_trainer_output=True,
+    )
+
+
+def add_default_policy(network: Network, site: Site, job: Job, folder: Path) -> Site:
+    """Give a site that names no policy the default one in `folder/NAME`, with its consent to a job."""
+    if site.policy_file is not None:
+        return site
+    assert site.data_folder is not None
+    peers = [each.name for each in network.training_sites]
+    opt_ins = {} if site.validates_only else find_opt_ins(job.spec, peers, job.destination)
+    if opt_ins:
+        _log.warning("%s has the default policy, except for: %s", site.name, ", ".join(opt_ins))
+    # The hospital exists for this job only, whose caller hands it the records and the weights.
+    uses = VALIDATION_USES if site.validates_only else DEFAULT_USES
+    approval = ApprovalOptions(min(job.round_number, MAX_ROUNDS), uses, accepts_initial_adapter=True)
+    return create_simulated_hospital(
+        folder / site.name, site.name, site.data_folder, job.spec, opt_ins, approval
     )

@@ -612,14 +612,14 @@ class ModuleModel(TaskModel[ArrayExample]):
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(spec.training.seed)
             module = kind.build_model().to(device)
-            if spec.privacy is not None and spec.privacy.calibrated:
+            if spec.is_calibrated:
                 self.calibrated_bias = start_at_label_shares(kind, module)
             self.adapter = kind.attach(module, spec.adapter)
         if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
             self.per_example_layers = kind.list_per_example_layers(module)
         self._batch_norms: list[nn.Module] = []
         # Running statistics get no noise, so under differential privacy they keep their initial values.
-        if isinstance(self.adapter, ModuleWeights) and spec.privacy is None:
+        if isinstance(self.adapter, ModuleWeights) and not spec.isolates_patients:
             self._batch_norms = self.adapter.batch_norms
         features = {
             Feature.BATCH_NORM: bool(self._batch_norms),

@@ -356,11 +356,13 @@ def write_split(
     folder: Path,
     patient_hashes: Sequence[bytes] = (),
     *,
-    is_private: bool = False,
-    validates_only: bool = False,
+    isolates_patients: bool = False,
+    allow_empty: bool = False,
 ) -> Split:
     """Write the files of `split_lines` into a folder. Raises as that and `write_lines` do."""
-    split, files = split_lines(checked, patient_hashes, is_private=is_private, validates_only=validates_only)
+    split, files = split_lines(
+        checked, patient_hashes, isolates_patients=isolates_patients, allow_empty=allow_empty
+    )
     write_lines(folder, files)
     checked.count_excluded().write(folder)
     return split
@@ -370,8 +372,8 @@ def split_lines(
     checked: CheckResult,
     patient_hashes: Sequence[bytes] = (),
     *,
-    is_private: bool = False,
-    validates_only: bool = False,
+    isolates_patients: bool = False,
+    allow_empty: bool = False,
 ) -> tuple[Split, dict[str, list[bytes]]]:
     """Assign about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
 
@@ -381,9 +383,9 @@ def split_lines(
     Args:
         checked: The usable records.
         patient_hashes: The keyed hash of each record's patient. Without them, the files name no patient.
-        is_private: Split by hashes alone, as differential privacy needs, without regard to rare strata and
-            near-duplicates.
-        validates_only: Allow empty parts, because a hospital that only validates tests on all three.
+        isolates_patients: Split by hashes alone, without regard to rare strata and near-duplicates. See the
+            task spec's property of this name.
+        allow_empty: Allow empty parts, as for a hospital that only validates and tests on all three.
 
     Raises:
         InvalidInputError: The training or the held-out set would be empty.
@@ -400,15 +402,15 @@ def split_lines(
     if predicts_risk(checked.data):
         # Moving a rare event into the held-out part would inflate the prevalence that recalibration fits.
         strata_N = np.zeros_like(strata_N)
-    if is_private:
+    if isolates_patients:
         split = split_independently(checked.patients or [" ".join(each.casefold().split()) for each in texts])
     elif checked.patients:
         split = split_patients(checked.patients, texts, strata_N)
     else:
         split = split_records(texts, strata_N)
     is_held_out = split.is_held_out
-    if not validates_only and ((is_held_out | split.is_test).all() or not is_held_out.any()):
-        if is_private:
+    if not allow_empty and ((is_held_out | split.is_test).all() or not is_held_out.any()):
+        if isolates_patients:
             problem = "a tenth of so few patients or records"
         elif checked.patients:
             problem = "any records: no stratum has two patients"

@@ -174,7 +174,7 @@ class Learner:
         self._adapter.load(parent)
         rows = self._prepare(examples, range(len(examples)), steps.total)
         optimize = partial(self._optimize, round_number, steps, progress, optimizer, resume, save)
-        if self._spec.privacy is not None:
+        if self._spec.has_noisy_updates:
             if patients is None:
                 raise ValueError("a task with differential privacy needs `patients`")
             return optimize(lambda _, check: self._backward_privately(rows, patients, check))
@@ -313,7 +313,7 @@ class Learner:
         An example on which the model fails has only the maximum loss.
         """
         progress = self._boundary.exempt(progress)
-        score = partial(self._kind.score_examples, generate=generate, separately=bool(self._spec.privacy))
+        score = partial(self._kind.score_examples, generate=generate, separately=self._spec.isolates_patients)
 
         def bisect(part: Sequence[AnyExample]) -> Sequence[Scores]:
             progress(0, len(examples))
@@ -393,11 +393,10 @@ class Learner:
         """Run the optimizer. `backward` takes a step's index in `steps`, and works like `_backward`."""
         training, parameters = self._spec.training, self._adapter.parameters
         # A private task's optimizer restarts often, so momentum would overweight the first steps' noise.
-        is_private = self._spec.privacy is not None
         optimizer = torch.optim.AdamW(
             list(parameters.values()),
             lr=training.learning_rate,
-            betas=(0.0 if is_private else 0.9, 0.999),
+            betas=(0.0 if self._spec.has_noisy_updates else 0.9, 0.999),
             eps=training.adam_epsilon,
             weight_decay=training.weight_decay,
         )
@@ -590,7 +589,7 @@ class Learner:
         strata_B = np.array([example.stratum for example in examples], dtype=np.int64)
         self._weights_S = compute_training_weights(strata_B, self._spec.data.loss_weights)
         # Through exact counts, one patient would change all others' gradients, which ε does not cover.
-        if self._spec.privacy is None and all(each.label_offsets is None for each in examples):
+        if not self._spec.isolates_patients and all(each.label_offsets is None for each in examples):
             offsets_S = compute_offsets(self._kind, examples, mask=True, boundary=self._boundary)
             examples = with_offsets(examples, offsets_S)
         return self.model.prepare_training(examples, needed, round_steps * self._spec.training.batch_size)

@@ -35,7 +35,7 @@ def create_consortium(
         for offset, name in enumerate(("north", "south"))
     }
     layout = RunLayout(folder)
-    folders = write_partition(task.check(ROWS), partition, layout.data, is_private=True)
+    folders = write_partition(task.check(ROWS), partition, layout.data, isolates_patients=True)
     return Consortium.create(built, folders, layout, task.model_cache, **options)
 
 

@@ -104,8 +104,8 @@ class CausalLmModel(TaskModel[Example]):
         # else.
         self.adapter.module.train(self._spec.training.gradient_checkpointing)
         is_cached = self._should_cache(examples, round_examples)
-        is_private = self._spec.privacy is not None
-        if is_private and not (is_cached and self.per_example_layers):
+        is_isolated = self._spec.isolates_patients
+        if is_isolated and not (is_cached and self.per_example_layers):
             # Patients share no pass through the frozen blocks here.
             separate = [self._objective.training_row(examples[index]) for index in needed]
             self._training_groups = {row: [row] for row in separate}
@@ -113,7 +113,7 @@ class CausalLmModel(TaskModel[Example]):
         indices = range(len(examples)) if is_cached else needed
         rows = {index: self._objective.training_row(examples[index]) for index in indices}
         whole = list(filterfalse(self._encoder.needs_windows, rows.values()))
-        group = group_examples_of_equal_length if is_private else group_examples
+        group = group_examples_of_equal_length if is_isolated else group_examples
         self._training_groups = group(whole) if is_cached else None
         return [rows[index] for index in needed]
 
@@ -134,7 +134,7 @@ class CausalLmModel(TaskModel[Example]):
     def _backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         padded = Batch.collate(batch)
         positions = self._objective.target_positions(padded)
-        budget = self.budget if self._spec.privacy is None else self.budget.copy()
+        budget = self.budget.copy() if self._spec.isolates_patients else self.budget
         hidden_BTH = (
             self._model.hidden_states(self._input_ids(padded))
             if self._activations is None or self._training_groups is None
@@ -274,7 +274,7 @@ class CausalLmModel(TaskModel[Example]):
     def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
         """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
         cache = ActivationCache(
-            self._model, frozen_blocks, self.device, packs_groups=self._spec.privacy is None
+            self._model, frozen_blocks, self.device, packs_groups=not self._spec.isolates_patients
         )
         return cache if frozen_blocks and cache.is_exact() else None
 
@@ -286,10 +286,10 @@ class CausalLmModel(TaskModel[Example]):
         """
         if self._activations is None or round_examples < _MIN_CACHED_EPOCHS * len(examples):
             return False
-        if self._spec.privacy is None:
-            tokens = sum(map(self._encoder.count_tokens, examples))
-        else:
+        if self._spec.isolates_patients:
             tokens = len(examples) * require_language_data(self._spec.data).max_tokens
+        else:
+            tokens = sum(map(self._encoder.count_tokens, examples))
         return self._activations.can_hold(tokens)
 
     def _score_chunks(

@@ -49,7 +49,7 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
     blocks = _count_trained_blocks(spec, model)
     adapter_bytes = 4 * parameters if spec.adapter.method == "full" else spec.manifest.file_bytes
     # Its gradient and Adam's two moments, the weights unless they are the model's, and DP-SGD's sum.
-    state_bytes = adapter_bytes * (3 + (spec.adapter.method != "full") + (spec.privacy is not None))
+    state_bytes = adapter_bytes * (3 + (spec.adapter.method != "full") + spec.has_noisy_updates)
     if getattr(spec.adapter, "trainable_token_indices", ()):
         # A copy of each whole matrix, with its gradient.
         state_bytes += 4 * number_bytes * text.vocab_size * text.hidden_size

@@ -267,7 +267,7 @@ class _SandboxedModel(ModuleModel):
             "gpu_memory_fraction": fraction,
         }
         self._batch_size = spec.training.micro_batch_size or spec.training.batch_size
-        self._device, self._is_private = device, spec.privacy is not None
+        self._device, self._isolates_patients = device, spec.isolates_patients
         self.adapter = _SandboxedWeights(channel, settings, device)
         self.calibrated_bias = self.adapter.calibrated_bias
         # For training. The model in the sandbox divides the batches of `predict` itself.
@@ -295,7 +295,7 @@ class _SandboxedModel(ModuleModel):
                 _require_losses(result["losses"], len(batch)),
                 select(result["gradients"], is_trainable=True),
                 # Under differential privacy, only clipped and noised gradients may change a weight.
-                {} if self._is_private else select(result["state"], is_trainable=False),
+                {} if self._isolates_patients else select(result["state"], is_trainable=False),
             )
 
         losses_B, gradients, state = self.adapter.call(
