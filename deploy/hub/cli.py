@@ -12,6 +12,7 @@ from collegium.common.cli.output import (
     CommandGroup,
     CommandResult,
     JsonOption,
+    NotifyOption,
     bad_input,
     exit_on_error,
     exit_with_checks,
@@ -158,28 +159,17 @@ def init(
 
 
 @app.command()
-def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
+def doctor(notify: NotifyOption = False, as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     """Check the hub's setup and say how to fix any problem. Exits with 1 if a check fails."""
     from collegium.common.system.checks import failed
     from deploy.hub.doctor import run_checks
 
     try:
         with translate_errors():
-            found = run_checks(*_load_hub())
+            found = run_checks(*_load_hub(), sends_test=notify)
     except CommandError as error:
         found = iter([failed("settings", str(error))])
     exit_with_checks(found, as_json)
-
-
-@app.command("test-notify")
-def send_test_notification(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
-    """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
-    from collegium.common.notifications.destinations import send_test
-    from orchestrator.cli.server import become_hub_user
-
-    with exit_on_error(translate_errors, as_json):
-        settings = become_hub_user()
-    exit_with_checks(send_test(settings.notify, "hub"), as_json)
 
 
 @app.command()

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import httpx
 
 from collegium.common.cli.output import CommandError
-from collegium.common.notifications.destinations import load_destinations
+from collegium.common.notifications.destinations import load_destinations, send_test
 from collegium.common.system.checks import (
     Check,
     check_certificate_validity,
@@ -67,12 +67,12 @@ print(installed_bundle())
 """
 
 
-def run_checks(settings: Settings, config: Path) -> Checks:
+def run_checks(settings: Settings, config: Path, *, sends_test: bool = False) -> Checks:
     """Yield health checks of the hub's settings, database, artifacts, chain, certificates, proxy and ports.
 
     An expected error is yielded as a failed check, and the remaining subjects are still checked. Not
     read-only: it writes and deletes a test row and a test artifact, and renews the coordinator's token if
-    that is due.
+    that is due. With `sends_test`, each destination of notifications gets a test message.
     """
     subjects: dict[str, Callable[[Settings], Checks]] = {
         "settings": partial(_check_settings, config=config),
@@ -82,7 +82,7 @@ def run_checks(settings: Settings, config: Path) -> Checks:
         "certificates": partial(_check_certificates, config=config),
         "proxy": _check_proxy,
         "coordinator": _check_coordinator,
-        "notify": _check_notify,
+        "notify": _send_test_message if sends_test else _check_notify,
         "ports": _check_running_hub,
     }
     for name, checks in subjects.items():
@@ -95,7 +95,13 @@ def run_checks(settings: Settings, config: Path) -> Checks:
 
 def _check_notify(settings: Settings) -> Checks:
     if count := len(load_destinations(settings.notify)):
-        yield ok("notify", f"{count} valid destinations; `collegium hub test-notify` sends them a message")
+        yield ok("notify", f"{count} valid destinations; --notify sends them a message")
+
+
+def _send_test_message(settings: Settings) -> Checks:
+    with acting_as(find_service_user(settings)):
+        results = list(send_test(settings.notify, "hub"))
+    yield from results
 
 
 def is_worker_running(settings: Settings) -> bool:

@@ -12,10 +12,7 @@ from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.common.cli.output import (
     CommandGroup,
     CommandResult,
-    JsonOption,
     bad_input,
-    exit_on_error,
-    exit_with_checks,
     print_status,
 )
 from collegium.common.machine.errors import translate_errors
@@ -416,18 +413,6 @@ def remove_hospital(name: NameArgument, config: ConfigOption = None) -> CommandR
     node.remove_hospital(name)
     audit_command(node.config.file, f"remove hospital {name}")
     return CommandResult({"name": name}, f"{name} is removed, and can no longer connect")
-
-
-@app.command("test-notify")
-def send_test_notification(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
-    from collegium.common.notifications.destinations import send_test
-
-    with exit_on_error(translate_errors, as_json):
-        settings = _open_node(config).config
-    exit_with_checks(
-        send_test(settings.notify, f"network {settings.network_name or settings.address}"), as_json
-    )
 
 
 def _open_node(config: Path | None) -> "Node":

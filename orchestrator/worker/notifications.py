@@ -14,7 +14,7 @@ from orchestrator.reports.consortium import Consortium
 from orchestrator.reports.notices import list_notices
 
 _SUBJECT = "notifications"
-_ALERT = "notifications cannot be sent; run `collegium hub test-notify`"
+_ALERT = "notifications cannot be sent; run `collegium hub doctor --notify`"
 
 
 class HubNotifications:

@@ -11,6 +11,7 @@ from collegium.common.cli.output import (
     CommandGroup,
     CommandResult,
     JsonOption,
+    NotifyOption,
     exit_on_error,
     exit_with_checks,
     fail,
@@ -37,6 +38,7 @@ def doctor(
     task: Annotated[
         int | None, typer.Option(min=1, help="Also check that the hospitals can run this task.")
     ] = None,
+    notify: NotifyOption = False,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -45,7 +47,11 @@ def doctor(
         from tier_global.daemon.doctor import run_service_checks
         from tier_global.node.settings import open_settings
 
-        checks = run_service_checks(open_settings(config), task)
+        checks = run_service_checks(settings := open_settings(config), task)
+    if notify:
+        from collegium.common.notifications.destinations import send_test
+
+        checks += send_test(settings.notify, f"network {settings.network_name or settings.address}")
     exit_with_checks(checks, as_json)
 
 

@@ -20,6 +20,7 @@ from collegium.common.cli.output import (
     CommandGroup,
     CommandResult,
     JsonOption,
+    NotifyOption,
     bad_input,
     exit_on_error,
     exit_with_checks,
@@ -189,25 +190,22 @@ def init(
 
 
 @app.command()
-def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+def doctor(
+    spec_file: SpecOption = None,
+    notify: NotifyOption = False,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
     """Check policy, records, device, certificates, server and disk, and try a task on its longest records."""
     with exit_on_error(translate_errors, as_json):
         spec = read_spec_option(spec_file, config)
         hospital = open_hospital(config)
         found = hospital.run_doctor(spec or _find_current_task(hospital))
+    if notify:
+        from collegium.common.notifications.destinations import send_test
+
+        found += send_test(hospital.settings.notify, f"hospital {hospital.settings.name}")
     exit_with_checks(found, as_json)
-
-
-@app.command("test-notify")
-def send_test_notification(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Send a test message to each destination in the setting `notify`. Exits with 1 if one fails."""
-    from collegium.common.http.proxies import apply_proxy_settings
-    from collegium.common.notifications.destinations import send_test
-
-    with exit_on_error(translate_errors, as_json):
-        settings = open_hospital(config).settings
-    apply_proxy_settings(settings.proxy_url, settings.no_proxy)
-    exit_with_checks(send_test(settings.notify, f"hospital {settings.name}"), as_json)
 
 
 @app.command()

@@ -33,6 +33,10 @@ ErrorTranslator = Callable[[], AbstractContextManager[None]]
 """Returns a context manager that re-raises expected errors as `CommandError`."""
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
+NotifyOption = Annotated[
+    bool,
+    typer.Option("--notify", help="Also send a test message to each destination in the setting `notify`."),
+]
 
 
 class CommandError(Exception):

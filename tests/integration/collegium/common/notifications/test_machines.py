@@ -89,8 +89,9 @@ def test_the_sandboxed_api_sends_each_notice_once_across_restarts(
     assert SPEC.name in line
     assert line in receivers.mails[0]["Subject"]
     receivers.status = 500
-    done = CliRunner().invoke(hospital_cli.app, ["test-notify", "--config", str(file), "--json"])
-    assert [each["state"] for each in json.loads(done.stdout)["data"]["checks"]] == ["failed", "ok"]
+    done = CliRunner().invoke(hospital_cli.app, ["doctor", "--notify", "--config", str(file), "--json"])
+    checks = json.loads(done.stdout)["data"]["checks"]
+    assert [each["state"] for each in checks if each["name"] == "notify"] == ["failed", "ok"]
     assert (done.exit_code, SECRET in done.output) == (1, False)
 
 
@@ -115,5 +116,5 @@ def test_a_node_hears_of_a_task_to_decide_and_of_waits(tmp_path: Path, receivers
     ages_s = scrape_waits(node_api.API, file)
     assert ages_s.keys() == {"7 network aurora decision", "7 network borealis decision"}
     assert min(ages_s.values()) >= 100
-    assert CliRunner().invoke(node_cli.app, ["test-notify", "--config", str(file)]).exit_code == 0
+    CliRunner().invoke(node_cli.app, ["doctor", "--notify", "--config", str(file)], catch_exceptions=False)
     assert len(receivers.webhooks) == 1
