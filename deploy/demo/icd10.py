@@ -13,19 +13,15 @@ Output: ``test.jsonl`` and ``NETWORK/hospital-N/{train,heldout}.jsonl``, with li
 """
 
 import json
-import multiprocessing
-import os
 import random
-import signal
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from functools import cache
 from itertools import cycle, islice
 from pathlib import Path
 
-from collegium.common.system.processes import die_with_parent
+from collegium.common.system.isolation import Fork, call_isolated
 
 PUBLIC_TEXTS_FILE = "public.txt"
 """The descriptions that are in no split, without their labels."""
@@ -119,9 +115,7 @@ def _draw_network_records(
 def list_codes() -> Mapping[str, Sequence[Code]]:
     """Return the leaf codes that have a short and unique description, by letter."""
     # In a child process, because the package keeps the whole classification in memory (150 MB).
-    context = multiprocessing.get_context("fork")
-    with ProcessPoolExecutor(1, context, die_with_parent, (os.getpid(), signal.SIGKILL)) as child:
-        return child.submit(_read_codes).result()
+    return call_isolated(_read_codes, dict[str, list[Code]], Fork(), timeout_s=600)
 
 
 def _read_codes() -> dict[str, list[Code]]:

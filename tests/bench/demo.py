@@ -28,7 +28,7 @@ _KINDS = {
     "site_parents": r"nvflare\.main_process .*/federation/hospital|hospital start",
     "servers": r"nvflare\.main_process|tier_local serve",
     "node_workers": r"supernode\.message_process",
-    "reporters": r"report-status|cli\.sandboxed_calls",
+    "reporters": r"report-status|system\.spawned .*node\.toml",
     "signers": r"tier_global\.cli signer",
     "supernodes": r"supernode\.daemon",
     "superlink": r"superlink\.daemon",

@@ -1,24 +1,21 @@
 """Sandboxed calls of the inner tier, for the reporter and the doctor, which hold the node's key.
 
 A call reads what the network's server sends, and logs in with the admin kit, which a compromised message
-handler can change. A fork would have the key in its memory. So calls run in a new program, this module, which
-has never read the key and enters the message handler's sandbox.
+handler can change. A fork would have the key in its memory. So calls run in a new program, which has never
+read the key and enters the message handler's sandbox.
 """
 
 import os
-import socket
-import sys
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from operator import methodcaller
 from pathlib import Path
 from typing import TypeVar
 
-from collegium.common.system import forking
 from collegium.common.system.checks import Check
-from collegium.common.system.processes import kill_group
+from collegium.common.system.isolation import Spawn
 from collegium.common.system.sandbox import SandboxError, enter_sandbox
 from contracts.api.lifecycle import NetworkReports, Offer
 from contracts.api.status import NetworkStatus
@@ -28,7 +25,7 @@ from tier_global.flower.supernode.message_sandbox import build_node_sandbox
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import load_inner_backend
 from tier_global.node.inner import InnerBackend
-from tier_global.node.worker import Worker, serve
+from tier_global.node.worker import InnerWorker
 
 _QUERY_TIMEOUT_S = 120.0
 JOB_TIMEOUT_S = 4000.0
@@ -39,8 +36,8 @@ _T = TypeVar("_T")
 def call_in_sandbox(
     config: NodeConfig, function: Callable[[InnerBackend], _T], result_type: type[_T], timeout_s: float
 ) -> _T:
-    """Like `Worker.call`, in a sandboxed process that serves only this call."""
-    with closing(Worker[InnerBackend](partial(_launch, config))) as worker:
+    """Like `InnerWorker.call`, in a sandboxed process that serves only this call."""
+    with closing(_build_worker(config)) as worker:
         return worker.call(function, result_type, timeout_s)
 
 
@@ -60,7 +57,7 @@ class NetworkQuery:
     """Client for `InnerBackend.status` and `offer`, which share one sandboxed worker. Not thread-safe."""
 
     def __init__(self, config: NodeConfig) -> None:
-        self._config, self._worker = config, Worker[InnerBackend](partial(_launch, config))
+        self._config, self._worker = config, _build_worker(config)
         self._fingerprint: object = None
 
     def status(self) -> NetworkStatus:
@@ -83,23 +80,13 @@ class NetworkQuery:
         return self._worker.call(function, result_type, _QUERY_TIMEOUT_S)
 
 
-@contextmanager
-def _launch(config: NodeConfig, connection: socket.socket) -> Iterator[None]:
-    with tempfile.TemporaryDirectory() as scratch:
-        process = forking.popen(
-            [sys.executable, "-P", "-m", __name__, str(config.file), str(os.getpid())],
-            stdin=connection.fileno(),
-            # OpenBLAS would start threads when NumPy is imported, before there is a sandbox.
-            env=os.environ | {"TMPDIR": scratch, "OPENBLAS_NUM_THREADS": "1"},
-            start_new_session=True,
-        )
-        try:
-            yield
-        finally:
-            kill_group(process)
+def _build_worker(config: NodeConfig) -> InnerWorker[InnerBackend]:
+    # OpenBLAS would start threads when NumPy is imported, before there is a sandbox.
+    process = Spawn(str(config.file), os.environ | {"OPENBLAS_NUM_THREADS": "1"})
+    return InnerWorker(partial(_load_in_sandbox, config.file), config.state_folder, process)
 
 
-def _prepare(settings_file: Path) -> tuple[InnerBackend, Path]:
+def _load_in_sandbox(settings_file: Path) -> InnerBackend:
     try:
         config = NodeConfig.load(settings_file)
         backend = load_inner_backend(config)
@@ -108,8 +95,4 @@ def _prepare(settings_file: Path) -> tuple[InnerBackend, Path]:
         enter_sandbox(build_node_sandbox(config, Path(tempfile.gettempdir())))
     except (SetupError, SandboxError) as error:
         raise InnerJobError(str(error)) from error
-    return backend, config.state_folder
-
-
-if __name__ == "__main__":
-    serve(socket.socket(fileno=os.dup(0)), int(sys.argv[2]), partial(_prepare, Path(sys.argv[1])))
+    return backend

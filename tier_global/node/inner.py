@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from functools import partial
 from operator import methodcaller
 from pathlib import Path
 from types import NoneType
@@ -17,6 +16,7 @@ from typing import Annotated, Protocol, TypeVar, runtime_checkable
 from pydantic import BaseModel, ConfigDict, Field, with_config
 
 from collegium.common.system.checks import Check
+from collegium.common.system.isolation import Fork
 from contracts.adapter.manifest import Buffer
 from contracts.api.lifecycle import NetworkReports, Offer
 from contracts.api.statistics import DatasetStatistics
@@ -30,7 +30,7 @@ from contracts.traffic import Traffic
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
-from tier_global.node.worker import Worker, launch_fork
+from tier_global.node.worker import InnerWorker
 
 _DEADLINE_GRACE_S = 5.0
 """Time after a job's deadline in which the backend can cancel the hospitals' work, before it is killed."""
@@ -129,7 +129,7 @@ class InnerProcess:
     """
 
     def __init__(self, backend: InnerBackend, state_folder: Path) -> None:
-        self._worker = Worker[InnerBackend](partial(launch_fork, backend, state_folder))
+        self._worker = InnerWorker(lambda: backend, state_folder, Fork())
         self._state_folder = state_folder
 
     def start(self) -> None:

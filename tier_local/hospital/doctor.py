@@ -1,12 +1,14 @@
 """The checks of `collegium hospital doctor`."""
 
 import os
-import subprocess
-import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
+from itertools import islice
 from pathlib import Path
 
 from collegium.common.system.checks import (
@@ -19,6 +21,7 @@ from collegium.common.system.checks import (
     note,
     ok,
 )
+from collegium.common.system.isolation import CRASHED, KILLED, IsolatedCallError, IsolatedWorker, Spawn
 from contracts.task import TaskSpec
 from tier_local.common.devices import count_gpus, list_missing_build_tools, may_use_gpu
 from tier_local.common.errors import (
@@ -39,6 +42,7 @@ from tier_local.site.policy import consent
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 from tier_local.site.scope import CLOCK_TOLERANCE_S
+from tier_local.site.settings import SiteFile
 from tier_local.site.workers.launcher import serve_launches
 from tier_local.site.workers.settings import PLAIN_TRAFFIC_RISK
 
@@ -257,40 +261,41 @@ def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list
     """Run a trial round, or without a task the device check, with exactly the site's access."""
     name, timeout_s = ("device", _DEVICE_TIMEOUT_S) if spec is None else ("trial round", _TRIAL_TIMEOUT_S)
     slurm = hospital.workers and hospital.workers.slurm
-    try:
-        return _run_subprocess(hospital, spec, timeout_s + (slurm.queue_timeout_seconds if slurm else 0))
-    except subprocess.TimeoutExpired as error:
-        return [failed(name, f"no response within {error.timeout:.0f} s")]
-
-
-def _run_subprocess(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: float) -> list[Check]:
-    site = hospital.site_file()
+    deadline_s = time.monotonic() + timeout_s + (slurm.queue_timeout_seconds if slurm else 0)
+    site, found = hospital.site_file(), []
     with (
-        tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name,
+        tempfile.TemporaryDirectory(prefix="collegium-doctor-") as home,
+        tempfile.TemporaryFile() as output,
         serve_launches(site.worker_plan) as launcher_environment,
     ):
-        scratch = Path(name)
-        site.write(scratch / "site.json")
-        (results_file := scratch / "checks.jsonl").touch()
-        if spec is not None:
-            (scratch / "task.json").write_bytes(spec.canonical_bytes())
         profile = build_site_profile(site)
-        done = subprocess.run(
-            replace(profile, write=(*profile.write, scratch)).command(
-                [sys.executable, "-P", "-m", "tier_local.site.doctor", name]
-            ),
-            env=build_federation_environment(site.threads, scratch)
-            | SITE_ENVIRONMENT
-            | launcher_environment
-            | {"TMPDIR": name, "HOME": name},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=timeout_s,
-            check=False,
+        environment = build_federation_environment(site.threads, Path(home)) | SITE_ENVIRONMENT
+        process = Spawn(
+            "doctor",
+            environment | launcher_environment | {"HOME": home},
+            replace(profile, write=(*profile.write, Path(home))),
+            output,
         )
-        found = list(map(Check.model_validate_json, results_file.read_bytes().splitlines()))
-    if done.returncode != 0:
-        last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        check = "device" if spec is None else "trial round"
-        found.append(failed(check, PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_line))
+        try:
+            with closing(IsolatedWorker(partial(_start_checks, site, spec), process)) as worker:
+                # One at a time, so that earlier results survive if the process is killed.
+                while checks := worker.call(_take_check, list[Check], deadline_s - time.monotonic()):
+                    found += checks
+        except IsolatedCallError as error:
+            output.seek(0)
+            # If the sandbox cannot be entered, only the output says why.
+            last_line = output.read().decode(errors="replace").strip().rpartition("\n")[2]
+            causes = {KILLED: PROCESS_KILLED_MESSAGE, CRASHED: last_line}
+            found.append(failed(name, causes.get(error.code) or str(error)))
     return found
+
+
+def _start_checks(site: SiteFile, spec: TaskSpec | None) -> Iterator[Check]:
+    # Imported in the child, because it loads PyTorch.
+    from tier_local.site.doctor import run_site_checks
+
+    return run_site_checks(site, spec)
+
+
+def _take_check(checks: Iterator[Check]) -> list[Check]:
+    return list(islice(checks, 1))

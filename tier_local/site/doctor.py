@@ -1,11 +1,8 @@
 """The checks that `collegium hospital doctor` runs in a subprocess, inside the site's sandbox.
 
-`python -m tier_local.site.doctor FOLDER` reads `site.json` and `task.json` from the folder and writes
-`checks.jsonl`. It reads the records as a real round would, and runs a `trial`. Without `task.json`, it checks
-only the site's device.
+They read the records as a real round would, and run a `trial`.
 """
 
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -115,15 +112,7 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         yield failed("trial round", reason)
 
 
-def _main(folder: Path) -> None:
-    site, task = SiteFile.load(folder, "site"), folder / "task.json"
-    checks = check_task(site, TaskSpec.parse(task.read_bytes())) if task.exists() else [_check_device(site)]
-    # Unbuffered, so that earlier results survive if this process is killed.
-    with (folder / "checks.jsonl").open("wb", buffering=0) as file:
-        for check in checks:
-            file.write(check.model_dump_json().encode() + b"\n")
-
-
-if __name__ == "__main__":
+def run_site_checks(site: SiteFile, spec: TaskSpec | None) -> Iterator[Check]:
+    """Yield the checks of a task or, without one, of the site's device. For a process of its own."""
     reduce_full_collections()
-    _main(Path(sys.argv[1]))
+    yield from [_check_device(site)] if spec is None else check_task(site, spec)

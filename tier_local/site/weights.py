@@ -4,14 +4,13 @@ Whoever chooses the weights that a site trains can make its update a copy of sin
 parent is beyond a site's checks, and only noise limits what it extracts. See ADR 0107.
 """
 
-import subprocess
-import sys
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 
-from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.system.files import atomic_write
+from collegium.common.system.isolation import TIMED_OUT, IsolatedCallError, Spawn, call_isolated
 from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks
 from contracts.errors import InvalidAdapterError
@@ -91,22 +90,24 @@ def is_own_start(site: SiteFile, spec: TaskSpec, initial: Tensors | None = None)
 
 def is_own_start_in_subprocess(site: SiteFile, spec: TaskSpec, initial_file: Path | None = None) -> bool:
     """Run `is_own_start` for a service, which must neither keep PyTorch loaded nor die of a huge model."""
-    command, lines = (
-        [sys.executable, "-P", "-m", __name__, str(initial_file or "")],
-        (site.model_dump_json().encode(), spec.canonical_bytes()),
-    )
+    compare = partial(_is_own_start_file, site, spec, initial_file)
     try:
-        done = subprocess.run(
-            command, input=b"\n".join(lines), capture_output=True, timeout=_SUBPROCESS_TIMEOUT_S, check=False
-        )
-    except subprocess.TimeoutExpired:
-        raise JobFailedError(
-            "recomputing the initial adapter takes too long for a request; run `collegium hospital approve`"
-        ) from None
-    if done.returncode not in (0, ExitCode.REFUSED):
-        cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "the process was killed"
-        raise JobFailedError(f"the initial adapter cannot be recomputed: {cause}")
-    return done.returncode == 0
+        return call_isolated(compare, bool, Spawn("initial adapter"), _SUBPROCESS_TIMEOUT_S)
+    except IsolatedCallError as error:
+        if error.code == TIMED_OUT:
+            raise JobFailedError(
+                "recomputing the initial adapter takes too long for a request; "
+                "run `collegium hospital approve`"
+            ) from None
+        raise JobFailedError(f"the initial adapter cannot be recomputed: {error}") from None
+
+
+def _is_own_start_file(site: SiteFile, spec: TaskSpec, file: Path | None) -> bool:
+    initial = spec.manifest.decode(mmap_file(file), digest=spec.initial_adapter_digest) if file else None
+    try:
+        return is_own_start(site, spec, initial)
+    except InnerRoundError as error:
+        raise IsolatedCallError(str(error), "failed") from error
 
 
 def can_recompute_at_approval(site: SiteFile, spec: TaskSpec, policy: Policy) -> bool:
@@ -150,19 +151,3 @@ def _matches(spec: TaskSpec, own: Tensors, initial: Tensors | None) -> bool:
         ):
             return False
     return True
-
-
-def _main() -> None:
-    site_json, spec_json = sys.stdin.buffer.read().splitlines()
-    spec, initial = TaskSpec.parse(spec_json), None
-    if file := sys.argv[1]:
-        initial = spec.manifest.decode(mmap_file(Path(file)), digest=spec.initial_adapter_digest)
-    try:
-        is_own = is_own_start(SiteFile.model_validate_json(site_json), spec, initial)
-    except InnerRoundError as error:
-        sys.exit(str(error))
-    sys.exit(0 if is_own else ExitCode.REFUSED)
-
-
-if __name__ == "__main__":
-    _main()

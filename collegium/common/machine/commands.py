@@ -1,24 +1,26 @@
 """Helpers of the ``node`` and ``hospital`` commands: input, prompts, and acting as a service user."""
 
-import multiprocessing
 import os
 import pwd
+import signal
 import stat
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
-from types import GenericAlias
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import typer
-from pydantic import ConfigDict, TypeAdapter, ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.errors import translate_errors
+from collegium.common.system.isolation import CRASHED, Fork, IsolatedCallError, Spawn, call_isolated
 from collegium.common.system.privileges import Account, become_owner, create_folders, find_owner, open_folder
+from collegium.common.system.processes import die_with_parent
 from collegium.common.system.setup import (
     SYSTEM_PATH,
     ensure_system_user,
@@ -31,8 +33,8 @@ DECISIONS_FOLDER = "decisions"
 """The folder, next to a node's settings, with its operator's decision about each task."""
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
-_BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
-_ERROR_PREFIX, _ERROR_ADAPTER = b"failed ", TypeAdapter(tuple[str, str, ExitCode])
+_OPERATION_TIMEOUT_S = 12 * 3600
+"""For an operation in a child process. Enough to download a large base model."""
 
 
 def validate_input(kind: type[_T], value: object) -> _T:
@@ -188,8 +190,7 @@ def owner_name(path: Path) -> str:
 def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) -> _T:
     """Run a function as the folder's owner, with the folder locked, and return its result.
 
-    Root must not write where another user can plant symlinks, so it forks a child that drops privileges. The
-    result comes back as JSON, because unpickling it would let that user run code as root.
+    Root must not write where another user can plant symlinks, so it forks a child that drops privileges.
 
     Args:
         folder: The folder whose owner runs the function.
@@ -203,34 +204,38 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
         if find_owner(folder) is None:
             with lock_setup_folder(folder):
                 return work()
-    reader, writer = multiprocessing.Pipe(duplex=False)
-    # Wrapped in a tuple, because TypeAdapter accepts no config for a bare model or dataclass.
-    wrapped: Any = GenericAlias(tuple, (result_type,))
-    adapter: TypeAdapter[tuple[_T]] = TypeAdapter(wrapped, config=_BYTES_AS_TEXT)
+    parent = os.getpid()
 
-    def as_owner() -> None:
-        try:
-            with translate_errors():
-                become_owner(folder)
-                with lock_setup_folder(folder):
-                    writer.send_bytes(adapter.dump_json((work(),)))
-        except CommandError as failure:
-            writer.send_bytes(
-                _ERROR_PREFIX + _ERROR_ADAPTER.dump_json((str(failure), failure.code, failure.exit_code))
-            )
+    def as_owner() -> _T:
+        become_owner(folder)
+        # The change of user has cancelled it.
+        die_with_parent(parent, signal.SIGKILL)
+        with lock_setup_folder(folder):
+            return work()
 
-    child = multiprocessing.get_context("fork").Process(target=as_owner)
-    child.start()
-    writer.close()
+    return run_operation(as_owner, result_type, Fork(keeps_files=True))
+
+
+def run_operation(work: Callable[[], _T], result_type: type[_T], process: Fork | Spawn) -> _T:
+    """Run an operator's operation with `call_isolated`, and return its result.
+
+    Raises:
+        CommandError: The function raised an expected error, or the child failed, with the code of its
+            `IsolatedCallError`.
+    """
     try:
-        reply = reader.recv_bytes()
-    except EOFError:
-        raise CommandError(
-            f"the setup process in {folder} exited unexpectedly; run this command again"
-        ) from None
-    finally:
-        child.join()
-    if reply.startswith(_ERROR_PREFIX):
-        message, code, exit_code = _ERROR_ADAPTER.validate_json(reply.removeprefix(_ERROR_PREFIX))
-        raise CommandError(message, code=code, exit_code=exit_code)
-    return adapter.validate_json(reply)[0]
+        return call_isolated(partial(_report_errors, work), result_type, process, _OPERATION_TIMEOUT_S)
+    except IsolatedCallError as error:
+        if (exit_code := ExitCode.__members__.get(error.details.get("exit_code", ""))) is not None:
+            raise CommandError(str(error), code=error.code, exit_code=exit_code) from None
+        # An unexpected error's message may quote a record, and the API would pass it on.
+        cause = "see its output or log" if error.code == CRASHED else error
+        raise CommandError(f"the operation ended unexpectedly: {cause}", code=error.code) from None
+
+
+def _report_errors(work: Callable[[], _T]) -> _T:
+    try:
+        with translate_errors():
+            return work()
+    except CommandError as error:
+        raise IsolatedCallError(str(error), error.code, {"exit_code": error.exit_code.name}) from error

@@ -1,13 +1,8 @@
 """Long operations, each in a process of its own, so that its memory is freed and it can be killed."""
 
-import os
-import pickle
-import signal
-import subprocess
-import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 
 from pydantic_core import to_jsonable_python
@@ -15,15 +10,14 @@ from pydantic_core import to_jsonable_python
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError
 from collegium.common.machine.api.store import ApiStore, Job, JobError
-from collegium.common.machine.errors import ConflictError, translate_errors
-from collegium.common.system.processes import die_with_parent
+from collegium.common.machine.commands import run_operation
+from collegium.common.machine.errors import ConflictError
+from collegium.common.system.isolation import CRASHED, Spawn
 
 ProgressCallback = Callable[[str], None]
 Operation = Callable[[ProgressCallback], object]
 """A picklable function whose result can be converted to JSON."""
 
-_TIMEOUT_S = 12 * 3600
-"""Enough to download a large base model."""
 _STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
 _STATUS_BY_CODE = {"not_found": 404, "no_task": 404, "system_setup_failed": 409, "precondition_failed": 412}
 
@@ -56,19 +50,17 @@ class JobRunner:
         threading.Thread(target=self._supervise, args=(job, operation, clean_up), daemon=True).start()
 
     def _supervise(self, job: Job, operation: Operation, clean_up: Callable[[], None]) -> None:
-        command = [sys.executable, "-P", "-m", __name__, str(os.getpid())]
-        failure = "crashed", "the job's process ended unexpectedly; see the API's log"
         try:
-            with subprocess.Popen(command, stdin=subprocess.PIPE, process_group=0) as process:
-                try:
-                    process.communicate(pickle.dumps((self._store, job, operation)), _TIMEOUT_S)
-                except subprocess.TimeoutExpired:
-                    failure = "timed_out", f"the job did not finish within {_TIMEOUT_S} s"
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-        finally:
-            clean_up()
-            _fail_if_running(self._store, self._store.get_job(job.id), *failure)
+            try:
+                result = run_operation(partial(_run, self._store, job, operation), object, Spawn(job.kind))
+            finally:
+                clean_up()
+            self._store.save_job(Job(id=job.id, kind=job.kind, state="succeeded", result=result))
+        except CommandError as error:
+            _fail_if_running(self._store, job, error.code, str(error), get_http_status(error))
+        except Exception:
+            _fail_if_running(self._store, job, CRASHED, "the job ended unexpectedly; see the API's log")
+            raise
 
 
 def _fail_if_running(store: ApiStore, job: Job, code: str, detail: str, status: int = 503) -> None:
@@ -77,17 +69,7 @@ def _fail_if_running(store: ApiStore, job: Job, code: str, detail: str, status: 
         store.save_job(Job(id=job.id, kind=job.kind, state="failed", error=error))
 
 
-def _run(store: ApiStore, job: Job, operation: Operation) -> None:
-    try:
-        with translate_errors():
-            result = operation(lambda message: store.save_job(job.model_copy(update={"progress": message})))
-    except CommandError as error:
-        _fail_if_running(store, job, error.code, str(error), get_http_status(error))
-    else:
-        store.save_job(Job(id=job.id, kind=job.kind, state="succeeded", result=to_jsonable_python(result)))
-
-
-if __name__ == "__main__":
-    die_with_parent(int(sys.argv[1]))
-    # The bytes come from the API's own process, through a pipe.
-    _run(*pickle.load(sys.stdin.buffer))  # noqa: S301
+def _run(store: ApiStore, job: Job, operation: Operation) -> object:
+    return to_jsonable_python(
+        operation(lambda message: store.save_job(job.model_copy(update={"progress": message})))
+    )
