@@ -71,7 +71,7 @@ POLICY = Format("policy", 2)
 HUB_SETTINGS = Format("hub-settings", 1)
 NODE_SETTINGS = Format("node-settings", 1)
 HOSPITAL_SETTINGS = Format("hospital-settings", 1)
-NODE_MESSAGES = Format("node", 1)
+NODE_MESSAGES = Format("node", 2)
 """The messages between a hub and a node."""
 SITE_MESSAGES = Format("site", 2)
 """The messages between a network's server, its sites and its node."""

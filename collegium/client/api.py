@@ -11,7 +11,6 @@ from collegium.client.session import Session, parse_response
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from collegium.common.system.files import atomic_write
 from contracts.api.base import ResponseModel
-from contracts.api.communication import CommunicationResponse
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.api.drafts import TaskTemplateResponse
@@ -213,11 +212,6 @@ class Client(Session):
             if error.status == HTTPStatus.NOT_FOUND:
                 return None
             raise
-
-    def communication(self, task: int, round_number: int | None = None) -> CommunicationResponse:
-        """Return the bytes that a task, or one of its rounds, transferred according to the networks."""
-        scope = "" if round_number is None else f"/rounds/{round_number}"
-        return parse_response(CommunicationResponse, self.get(f"/v1/tasks/{task}{scope}/communication"))
 
     # The ledger
 

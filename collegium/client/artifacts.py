@@ -28,8 +28,8 @@ _BACKOFF_STEP_S = 1.0
 """The backoff grows by this much with each attempt that makes no progress."""
 
 
-def upload(session: Session, digest: str, file: Path) -> int:
-    """Upload a file to the hub, resuming after broken connections; return how many of its bytes were sent.
+def upload(session: Session, digest: str, file: Path) -> None:
+    """Upload a file to the hub, resuming after broken connections.
 
     Args:
         session: The connection to the hub.
@@ -43,21 +43,19 @@ def upload(session: Session, digest: str, file: Path) -> int:
     total_bytes = file.stat().st_size
     if total_bytes < RESUMABLE_FROM_BYTES:
         session.send("PUT", _path(digest), content=file.read_bytes(), max_attempts=MAX_ATTEMPTS)
-        return total_bytes
-    offset_bytes = missing_bytes = 0
+        return
+    offset_bytes = 0
     retrying = _retry_while_progressing(lambda: offset_bytes, start=-1)
     for attempt in retrying:
         offset_bytes = _offset(session, digest, total_bytes)
         if offset_bytes >= total_bytes:
             break
-        missing_bytes = max(missing_bytes, total_bytes - offset_bytes)
         headers = {
             "Content-Range": f"bytes {offset_bytes}-{total_bytes - 1}/{total_bytes}",
             "Content-Length": str(total_bytes - offset_bytes),
         }
         with attempt:
             session.send("PUT", _path(digest), content=_chunks(file, offset_bytes), headers=headers)
-    return missing_bytes
 
 
 def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYTES) -> None:

@@ -5,7 +5,6 @@ from typing import Annotated, Literal
 from pydantic import Field, computed_field
 
 from contracts.api.base import Name, ResponseModel
-from contracts.api.communication import CommunicationResponse
 from contracts.api.confidence_intervals import wilson
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.status import Privacy
@@ -200,7 +199,6 @@ class ModelCardResponse(ResponseModel):
 
     `lineage` runs from the initial adapter to this model, and `evaluations` cover the task up to this model.
     `results` are this model's own evaluations, largest test set first. `limits` lists the caveats.
-    `communication` covers the task's rounds up to this model's, including rejected and aborted ones.
     `privacy` is the limit in the task spec, and `privacy_spent` what hospitals report for the whole task.
     """
 
@@ -220,7 +218,6 @@ class ModelCardResponse(ResponseModel):
     networks: tuple[ContributorResponse, ...]
     evaluations: tuple[EvaluationResponse, ...]
     results: tuple[ResultsResponse, ...]
-    communication: CommunicationResponse
     privacy: Privacy | None
     privacy_spent: tuple[PrivacySpentResponse, ...]
     limits: tuple[CardLimitation, ...]

@@ -303,5 +303,5 @@ class _NoHub:
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         raise FileNotFoundError(file)
 
-    def upload(self, digest: str, file: Path) -> int:
-        return 0
+    def upload(self, digest: str, file: Path) -> None:
+        pass

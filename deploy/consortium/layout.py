@@ -40,7 +40,7 @@ class RunLayout:
         self.artifacts = self.hub / "artifacts"
         """The hub's artifact store."""
         self.coordinator_journal = self.hub / "journal.jsonl"
-        """The round coordinator's record of timings and traffic."""
+        """The round coordinator's record of timings."""
         self.hub_ca = self.hub / "tls" / "ca.pem"
         """The certificate of the hub's private CA, which issues the proxy's certificate."""
         self.superlink_certificate = self.hub / "tls" / "superlink.pem"

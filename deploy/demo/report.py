@@ -39,7 +39,7 @@ class ProposalReport(_Model):
 
 
 class RoundReport(_Model):
-    """One round's outcome and cost: gas by transaction type, seconds by phase and stage, and bytes."""
+    """One round's outcome and cost: gas by transaction type, and seconds by phase and stage."""
 
     round: int
     phase: str
@@ -50,7 +50,6 @@ class RoundReport(_Model):
     """By network name."""
     gas: Mapping[str, int]
     seconds: Mapping[str, float]
-    bytes: Mapping[str, int]
 
 
 class AuditReport(_Model):
@@ -98,7 +97,7 @@ class RunReport(_Model):
 def build_round_report(
     resource: RoundResponse, network_by_node: Mapping[str, str], poisoned: str | None, journal: Path
 ) -> RoundReport:
-    """Build one round's report: outcome and gas from the hub, timing and traffic from the coordinator's log.
+    """Build one round's report: outcome and gas from the hub, timing from the coordinator's log.
 
     Args:
         resource: The round, as the hub returns it.
@@ -106,7 +105,7 @@ def build_round_report(
         poisoned: The attacking network, if there is one.
         journal: The coordinator's journal file.
     """
-    stages, traffic = _read_round_journal(journal, resource.task, resource.round)
+    stages = _read_round_journal(journal, resource.task, resource.round)
     return RoundReport(
         round=resource.round,
         phase=resource.phase.label,
@@ -126,20 +125,16 @@ def build_round_report(
         faults={network_by_node[each.node]: each.fault for each in resource.faults},
         gas=resource.gas,
         seconds={**resource.seconds, **stages},
-        bytes=traffic,
     )
 
 
-def _read_round_journal(
-    journal: Path, task: int, round_number: int
-) -> tuple[dict[str, float], dict[str, int]]:
-    """Return the slowest node's seconds for each stage, and the total traffic in bytes.
+def _read_round_journal(journal: Path, task: int, round_number: int) -> dict[str, float]:
+    """Return the slowest node's seconds for each stage.
 
     ``reply_STAGE`` is the time from request to reply. It includes waiting, because requests are sent ahead of
     their phase. ``work_STAGE`` is the node's own processing time.
     """
     slowest: dict[str, float] = defaultdict(float)
-    traffic = {"to_nodes": 0, "from_nodes": 0}
     for line in journal.read_text().splitlines():
         entry = json.loads(line)
         if (entry["task"], entry["round"]) != (task, round_number):
@@ -148,9 +143,7 @@ def _read_round_journal(
         seconds |= {f"work_{stage}": spent for stage, spent in entry["node_seconds"].items()}
         for stage, spent in seconds.items():
             slowest[stage] = round(max(slowest[stage], spent), 2)
-        traffic["to_nodes"] += entry["bytes_to_nodes"]
-        traffic["from_nodes"] += entry["bytes_from_nodes"]
-    return dict(slowest), traffic
+    return dict(slowest)
 
 
 def print_report(report: RunReport, layout: RunLayout, console: Console) -> None:
@@ -196,7 +189,7 @@ def plot_learning_curve(evaluation: Evaluation, file: Path) -> None:
 
 def _round_table(report: RunReport) -> Table:
     table = Table(title="Rounds")
-    for column in ("round", "phase", "proposals (effect, nats)", "gas", "MB moved", "seconds"):
+    for column in ("round", "phase", "proposals (effect, nats)", "gas", "seconds"):
         table.add_column(column, justify="left" if column.startswith(("ph", "prop")) else "right")
     for entry in report.rounds:
         table.add_row(
@@ -204,7 +197,6 @@ def _round_table(report: RunReport) -> Table:
             entry.phase,
             "\n".join(_proposal_line(proposal) for proposal in entry.proposals),
             f"{sum(entry.gas.values()):,}",
-            f"{sum(entry.bytes.values()) / 1e6:.1f}",
             f"{sum(entry.seconds[phase] for phase in PHASES if phase in entry.seconds):.0f}",
         )
     return table

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from contracts.api.communication import CommunicationResponse
 from contracts.api.models import AccuracyResponse, CardLimitation, ModelCardResponse
 
 LIMITS: dict[CardLimitation, str] = {
@@ -84,8 +83,6 @@ def render_markdown(card: ModelCardResponse) -> str:
         _table(("round", "test set", "metric", "value", "95 % interval from", "to"), metrics),
         "## Results by stratum",
         _table(("test set", "stratum", *_ACCURACY), strata),
-        "## Communication cost, as reported by the networks",
-        _communication(card.communication),
         "## Differential privacy",
         _privacy(card),
         "## Limits",
@@ -120,18 +117,6 @@ def _privacy(card: ModelCardResponse) -> str:
     )
     table = _table(("network", "ε spent in the whole task", "per", "hospitals reporting"), rows)
     return f"At most ε = {limit.epsilon:g}, δ = {limit.delta:g} per {limit.unit} at each hospital.\n\n{table}"
-
-
-def _communication(cost: CommunicationResponse) -> str:
-    if not cost.networks:
-        return "Not reported."
-    rows = (
-        (name, activity, traffic.sent_bytes, traffic.received_bytes)
-        for name, tier in (("hub and networks", cost.outer), ("networks and hospitals", cost.inner))
-        for activity, traffic in (("training", tier.training), ("voting", tier.voting))
-    )
-    table = _table(("between", "for", "downloaded (bytes)", "uploaded (bytes)"), rows)
-    return f"{cost.total_bytes} bytes in all rounds up to this model's.\n\n{table}"
 
 
 def _accuracy(each: AccuracyResponse) -> tuple[object, ...]:

@@ -36,7 +36,6 @@ from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.rounds.aggregates import AggregateRepository
-from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.reports import read_report
 
 MAX_EVALUATIONS_PER_ROUND = 100
@@ -166,7 +165,6 @@ def build_model_card(
         networks=networks,
         evaluations=history,
         results=results,
-        communication=load_communication(unit, state.task, 1, state.round),
         privacy=None
         if spec.privacy is None
         else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),

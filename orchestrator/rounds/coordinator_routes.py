@@ -1,4 +1,4 @@
-"""REST endpoints for what a round's coordinator reports: absences, aggregates and communication cost."""
+"""REST endpoints for what a round's coordinator reports: absences and aggregates."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -8,23 +8,20 @@ from pydantic import Field, field_validator
 from sqlalchemy import delete
 
 from contracts.api.base import NonNegativeInt
-from contracts.api.communication import CommunicationResponse
 from contracts.api.rounds import AbsenceList, AggregateChecksResponse, WorkingPhase
 from contracts.digests import Digest
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
-from contracts.traffic import Communication
 from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
 from orchestrator.rounds.absences import load_absence_notes, load_absences
 from orchestrator.rounds.aggregates import AggregateRepository
-from orchestrator.rounds.communication import load_communication, save_communication
 from orchestrator.rounds.tables import AbsenceNote, AggregateRecord
 from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.bodies import Body
-from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
+from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks/{task}", tags=["rounds"], route_class=AuthenticatedRoute)
@@ -119,37 +116,3 @@ def report_aggregate(
         known = unit.get(AggregateRecord, key)
         if known is None or (known.inputs_digest, known.digest) != (request.inputs_digest, request.digest):
             unit.merge(AggregateRecord(key, request.inputs_digest, request.digest, is_announced=False))
-
-
-@router.get("/communication")
-def get_task_communication(task: TaskInPath, services: ServicesDep) -> CommunicationResponse:
-    """Get the bytes that all rounds of a task transferred in both tiers, as reported by the networks."""
-    with services.database.read() as unit:
-        return load_communication(unit, task, 1, require_task(unit, task).rounds_requested)
-
-
-@router.get("/rounds/{round_number}/communication")
-def get_round_communication(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesDep
-) -> CommunicationResponse:
-    """Get the bytes that a round transferred in both tiers, as reported by the networks."""
-    with services.database.read() as unit:
-        require_round(unit, task, round_number)
-        return load_communication(unit, task, round_number, round_number)
-
-
-@router.put("/rounds/{round_number}/communication/{node}")
-def report_communication(
-    task: TaskInPath,
-    round_number: RoundInPath,
-    node: NodeInPath,
-    request: Communication,
-    services: ServicesDep,
-) -> CommunicationResponse:
-    """Report the bytes that a network has transferred in a round so far, and get the round's totals.
-
-    The round coordinator passes this on from the network's node. Counts never decrease.
-    """
-    with services.database.write() as unit:
-        save_communication(unit, require_round(unit, task, round_number), node, request)
-        return load_communication(unit, task, round_number, round_number)

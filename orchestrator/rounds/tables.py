@@ -1,4 +1,4 @@
-"""Database tables for what is reported about rounds: absences, aggregates, comments and traffic."""
+"""Database tables for what is reported about rounds: absences, aggregates and comments."""
 
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
@@ -48,17 +48,3 @@ class Comment(Record):
     text: Mapped[str] = mapped_column(String(MAX_CHARACTERS))
     author: Mapped[str] = mapped_column(String(100))
     created_unix_s: Mapped[int]
-
-
-class TrafficRecord(Record):
-    """One network's self-reported bytes in a round, for one tier and for training or voting."""
-
-    __tablename__ = "round_traffic"
-
-    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
-    tier: Mapped[str] = mapped_column(String(10), primary_key=True)
-    activity: Mapped[str] = mapped_column(String(10), primary_key=True)
-    sent_bytes: Mapped[int]
-    received_bytes: Mapped[int]

@@ -27,7 +27,6 @@ import psutil
 
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.task import TaskSpec
-from contracts.task.communication import get_inner_format
 from tests.bench import _prepared_site
 from tests.bench._hub import peak_resident_bytes, resident_bytes
 from tests.bench._outer_tier import build_coordinator_environment, upload_adapter, write_node
@@ -96,23 +95,22 @@ def rows() -> list[Row]:
         spec, start_s = _store_task(hub, folder), time.monotonic()
         submit_task(hub, 1, spec, rounds=1, proposers=2, voters=3)
         state = _watch(hub, rig, memory)
-        elapsed_s, cost = time.monotonic() - start_s, hub.get(f"{_ROUND}/communication")
+        elapsed_s, reports = time.monotonic() - start_s, hub.get(f"{_ROUND}/reports")["items"]
         is_stored = hub.session.head(f"/v1/artifacts/{state['aggregate_digest']}").is_success
     standings = [each["standing"] for each in state["proposals"]]
-    updates = cost["inner"]["training"]["received_bytes"] / get_inner_format(spec).file_bytes
+    updates = sum(each["report"]["sites"] for each in reports)
     if (state["phase"], standings, is_stored, updates) != (
         "final",
         ["accepted"] * 2,
         True,
         sum(SITES_BY_NETWORK),
     ):
-        raise RuntimeError(f"the round is incomplete: {state}, {cost}")
+        raise RuntimeError(f"the round is incomplete: {state}, {reports}")
     peaks = ", ".join(f"{name} {mb:.0f}" for name, mb in memory.above_idle_mb.items())
     how = (
         f"highest peak resident memory above idle of one process, with mapped files: {peaks}; an update has "
         f"{spec.manifest.file_bytes / _MB:,.0f} MB, a quarter in one tensor; the round took "
-        f"{elapsed_s:.0f} s and moved {cost['outer']['total_bytes'] / _MB:,.0f} MB between and "
-        f"{cost['inner']['total_bytes'] / _MB:,.0f} MB inside two networks of sites without a model"
+        f"{elapsed_s:.0f} s, with two networks of sites without a model"
     )
     return [
         Row.at_most(

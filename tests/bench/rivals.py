@@ -6,9 +6,11 @@ Both train with the same `Learner`, data, initial adapter and number of steps. O
 import os
 import time
 from collections.abc import Iterator
+from itertools import pairwise
 from statistics import fmean
 
 from deploy.consortium.deployed.services import BIN
+from deploy.consortium.traffic import estimate_traffic
 from tests.bench._engines import run_demo, run_flower, run_process
 from tests.bench._rows import Row
 from tests.bench._tasks import PROFILE, build_demo_task, make_scratch_folder
@@ -39,19 +41,23 @@ def _time_simulations() -> Iterator[Row]:
 
 
 def _time_deployments() -> Iterator[Row]:
-    report, flower = run_demo(), run_flower("deployed", build_demo_task(1))
+    report, flower = run_demo(), run_flower("deployed", task := build_demo_task(1))
     ours_s = report.seconds_total - sum(report.seconds.get(step, 0) for step in _AFTER_THE_ROUNDS)
     how = (
         f"the demo took {ours_s:.0f} s from an empty folder to the end of its last round, with preparation, "
         f"voting and chain; a SuperLink and SuperNodes {flower.wall_s:.0f} s, on prepared data, without TLS"
     )
     yield Row.at_most("rivals.deployed_vs_flower", ours_s / flower.wall_s, "×", 1, how)
-    ours_bytes = [each.bytes["to_nodes"] + each.bytes["from_nodes"] for each in report.rounds]
+    total_bytes = [
+        estimate_traffic(task.spec, len(PROFILE.networks), **{**PROFILE.terms, "rounds": each.round})
+        for each in report.rounds
+    ]
+    ours_bytes = [later - earlier for earlier, later in pairwise([0, *total_bytes])]
     # The tiny form has only one round.
     ours_mb, flower_mb = (fmean(rounds[1:] or rounds) / 1e6 for rounds in (ours_bytes, flower.round_bytes))
     how = (
         f"{ours_mb:.2f} MB against {flower_mb:.1f} MB of model data per round to and from the hub or server, "
-        "from round 2 on; not traffic inside networks"
+        "from round 2 on; Collegium's from the files' sizes, by `estimate_traffic`; not inside networks"
     )
     yield Row.at_most("rivals.outer_bytes_vs_flower", ours_mb / flower_mb, "×", 1 / 30, how)
 

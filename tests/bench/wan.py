@@ -17,7 +17,6 @@ import torch
 from transformers import LlamaConfig, LlamaForCausalLM
 
 import collegium
-from contracts.job import Job, JobFiles
 from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.task.communication import count_hospital_bytes
 from deploy.consortium.consortium import Consortium
@@ -25,38 +24,18 @@ from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import write_partition
 from deploy.demo import random_llama
-from deploy.node.inner_backend import LocalTierBackend
 from tests.bench._engines import run_isolated
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.bench._tasks import make_scratch_folder
 from tests.bench._wan_task import FLAT_ROUNDS, HOSPITALS_PER_NETWORK, NETWORKS, WanTask
-from tier_global.node.inner import EvaluationResult
-from tier_local.common.report import REPORT_FILE, TrainReport
+from tests.support.transfers import record_transfers
 
 _HOSPITAL_RECORDS = 200 if TINY else 1_250
 """Enough for the most inner rounds that a draft chooses."""
 _LANGUAGE_NETWORKS = 3
 _BLOCK = {"hidden_size": 576, "intermediate_size": 1536, "num_attention_heads": 9, "num_key_value_heads": 3}
 """SmolLM2-135M's. The bytes are proportional to the number of blocks, and do not depend on the weights."""
-
-
-class CountingBackend(LocalTierBackend):
-    """Appends the bytes that each job moved between a server and its sites to a file beside its settings."""
-
-    def train(self, job: Job, files: JobFiles, out: Path) -> None:
-        """Train, and count the bytes."""
-        super().train(job, files, out)
-        self._count(TrainReport.model_validate_json((out / REPORT_FILE).read_bytes()).traffic.total_bytes)
-
-    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
-        """Evaluate, and count the bytes."""
-        self._count((result := super().evaluate(job, files, out)).traffic.total_bytes)
-        return result
-
-    def _count(self, size_bytes: int) -> None:
-        with self._settings_file.with_name("bytes.txt").open("a") as file:
-            file.write(f"{size_bytes}\n")
 
 
 def run() -> Iterator[Row]:
@@ -68,14 +47,12 @@ def run() -> Iterator[Row]:
 def _measure_bytes() -> Iterator[Row]:
     consortium = _create_language_consortium(make_scratch_folder())
     spec, rounds = consortium.task.spec, consortium.task.terms.rounds
-    backends = dict.fromkeys(consortium.networks, f"{__name__}:{CountingBackend.__name__}")
-    with closing(InProcessConsortium(consortium, backends)) as playing:
+    with record_transfers() as sizes_bytes, closing(InProcessConsortium(consortium)) as playing:
         parent = consortium.read_initial_adapter()
         # Without early stopping, because the toy task is soon learnt.
         for number in range(1, rounds + 1):
             parent = playing.play_round(number, parent).model
-    counts = (file.read_text().split() for file in consortium.layout.folder.rglob("bytes.txt"))
-    ours_bytes = sum(int(each) for lines in counts for each in lines) / (_LANGUAGE_NETWORKS * rounds)
+    ours_bytes = sum(sizes_bytes) / (_LANGUAGE_NETWORKS * rounds)
     flat_bytes = 2 * spec.manifest.file_bytes
     max_bytes = (
         ours_bytes

@@ -27,6 +27,7 @@ from contracts.protocol.phase import Phase
 from contracts.task import TaskSpec
 from contracts.task.parent import open_parent
 from contracts.task.proposal import get_proposal_format
+from deploy.consortium.traffic import estimate_traffic
 from orchestrator.identity.tokens import TokenService
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import DEFAULT_TERMS, Script, World, wait_until
@@ -45,7 +46,6 @@ from tier_global.rounds.exchange import (
     RefusalReply,
     RevealRequest,
     TrainRequest,
-    WorkReply,
 )
 from tier_global.rounds.hub_client import HttpHub, HttpStore
 from tier_global.signer.signing import KeySigner
@@ -119,7 +119,14 @@ class Consortium:
         world, folder = self.world, self.folder / address
         grant = {} if kind is RevealRequest else {"grant": self.api.grant(TASK, number, address)}
         signer = KeySigner(address, SigningKey(world.nodes[address].key), world.deployment.rounds_domain)
-        chain, store = JsonRpcChainView(world.anvil.rpc_url, world.deployment), partial(HttpStore, self.url)
+        chain, fetched_bytes = JsonRpcChainView(world.anvil.rpc_url, world.deployment), self.fetched_bytes
+
+        class CountingStore(HttpStore):
+            def download(self, digest: str, file: Path, max_bytes: int) -> None:
+                super().download(digest, file, max_bytes)
+                fetched_bytes[number, address] += file.stat().st_size
+
+        store = partial(CountingStore, self.url)
         with NodeDatabase(folder / "node.sqlite") as database:
             node = Node(signer, chain, self.inner, store, database, folder, Clock())
             return node.handle(kind(task=TASK, round=number, **grant))
@@ -128,9 +135,6 @@ class Consortium:
         """Like ``send``, but the node must not refuse."""
         reply = self.send(address, kind, number)
         assert not isinstance(reply, RefusalReply), reply
-        if isinstance(reply, WorkReply):
-            self.fetched_bytes[number, address] += reply.fetched_bytes
-            self.api.report_communication(TASK, number, address, reply.communication)
         return reply
 
     def await_phase(self, number: int, phase: Phase) -> None:
@@ -187,13 +191,10 @@ def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium
     for node in world.nodes:
         assert consortium.fetched_bytes[1, node] == 2 * PROPOSAL_BYTES + task_bytes
         assert consortium.fetched_bytes[2, node] == 2 * PROPOSAL_BYTES
-    outer = hub.request("GET", f"/v1/tasks/{TASK}/communication").json()["outer"]
-    assert (outer["training"]["sent_bytes"], outer["voting"]["sent_bytes"]) == (
-        3 * task_bytes,
-        12 * PROPOSAL_BYTES,
-    )
+    uploaded_bytes = 6 * PROPOSAL_BYTES
+    assert estimate_traffic(SPEC, 3, rounds=2) == consortium.fetched_bytes.total() + uploaded_bytes
     transfers = hub.request("GET", f"/v1/tasks/{TASK}/processing-record").json()["transfers"]
-    assert [each["size_bytes"] for each in transfers if each["kind"] == "adapter"] == [6 * PROPOSAL_BYTES]
+    assert [each["size_bytes"] for each in transfers if each["kind"] == "adapter"] == [uploaded_bytes]
     assert verify_task(
         world.anvil.rpc_url, consortium.url, world.deployment, TASK, token=hub.tokens["auditor"]
     ).ok

@@ -28,7 +28,6 @@ from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.rounds.comments import CommentRequest, CommentService
-from orchestrator.rounds.tables import TrafficRecord
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
@@ -194,7 +193,6 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
             scenario.train(number)
             scenario.vote(number, scores)
         scenario.evaluate(number, correct)
-        _add_traffic(scenario, number)
     scenario.fine(3, BIRS)
     with audit_as(audit_context(operator_principal(BIRS), "explain_fault", TASK, BIRS)):
         comment = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
@@ -234,17 +232,6 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     services[StatusService].report_egress(operator_principal(BIRS), BIRS, "Birs General", _summary(scenario))
     services[AuditSelfCheck].run_once()
     return action.action
-
-
-def _add_traffic(scenario: Scenario, number: int) -> None:
-    counts = (
-        ("outer", "training", 6_553_700 if number == 1 else 0, 210_000),
-        ("outer", "voting", 630_000, 0),
-        ("inner", "training", 26_214_800, 39_322_200),
-        ("inner", "voting", 1_680_000, 0),
-    )
-    with scenario.database.write() as unit:
-        unit.add_all([TrafficRecord(TASK, number, node, *each) for node in NAMES for each in counts])
 
 
 def _second_task(scenario: Scenario, services: Services) -> None:

@@ -44,7 +44,6 @@ from contracts.protocol.views import (
 )
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
-from contracts.traffic import Communication, Traffic
 from tests.chain.wallets import recover_account
 from tests.support.api_examples import build_round_response
 from tests.support.candidates import build_adapters
@@ -329,10 +328,9 @@ class SimStore:
         self.fetched.append(digest)
         atomic_write(file, self.artifacts[digest])
 
-    def upload(self, digest: str, file: Path) -> int:
+    def upload(self, digest: str, file: Path) -> None:
         self._require_grant()
         self.artifacts[digest] = file.read_bytes()
-        return len(self.artifacts[digest])
 
     def _require_grant(self) -> None:
         if not self.is_granted:
@@ -348,7 +346,6 @@ class SimHub:
         self.held: dict[str, Opening] = {}
         """The openings that the hub holds, and submits for the nodes."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
-        self.communication: dict[str, Communication] = {}
         self.aggregates: dict[int, str] = {}
         self.grants = chain.grants
         self._numbers = count()
@@ -380,8 +377,8 @@ class SimHub:
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         SimStore(self.chain.artifacts).download(digest, file, max_bytes)
 
-    def upload(self, digest: str, file: Path) -> int:
-        return SimStore(self.chain.artifacts).upload(digest, file)
+    def upload(self, digest: str, file: Path) -> None:
+        SimStore(self.chain.artifacts).upload(digest, file)
 
     def submit(self, message: RoundMessage, signature: Any, opening: Any) -> None:
         match message:
@@ -427,9 +424,6 @@ class SimHub:
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
         self.absences[phase] = {note.node: note.reason for note in notes}
-
-    def report_communication(self, task: int, round_number: int, node: str, report: Communication) -> None:
-        self.communication[node] = report
 
     def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
         self.aggregates[round_number] = digest
@@ -481,7 +475,6 @@ class SimInner:
         return TrainingResult(
             adapter=adapter,
             report=b'{"kind": "train"}',
-            traffic=Traffic(sent_bytes=20, received_bytes=30),
             records=self.records,
         )
 
@@ -492,7 +485,7 @@ class SimInner:
         self.evaluated += list(job.candidates)
         losses = {name: loss_nats(data) for name, data in build_adapters(job, files).items()}
         self.crash.at("after the work")
-        return EvaluationResult(losses, Traffic(sent_bytes=7))
+        return EvaluationResult(losses)
 
 
 @dataclass

@@ -128,7 +128,7 @@ class HubDouble:
                 case "GET", ["tasks", task, "rounds", number]:
                     key = int(task), int(number)
                     return 200, build_round_response(*key, self.chain.round(*key)).model_dump_json().encode()
-                case "PUT", ["tasks", _, "rounds", _, "absences" | "communication", _]:
+                case "PUT", ["tasks", _, "rounds", _, "absences", _]:
                     return 200, b'{"items": []}'
                 case "PUT", ["tasks", _, "rounds", _, "aggregate"]:
                     return 204, b""

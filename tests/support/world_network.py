@@ -9,7 +9,6 @@ from contracts.job import Job
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from contracts.task.recipe import Recipe
-from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld
 from tier_local.common.network import Network, Site
 from tier_local.runners.commands import JobResult, run_job
@@ -26,7 +25,6 @@ class WorldNetwork:
         self._network = Network(name="aurora", sites=sites, model_cache=world.model_cache)
         self._folder, self._spec, self.runner = world.folder, spec, InProcessRunner()
         self.parent = read_parent(spec, spec.initial_adapter_digest, world.initial_adapter_file.read_bytes())
-        self.traffic = {"train": Traffic(), "evaluate": Traffic()}
 
     def train(self, round_number: int) -> Tensors:
         return self._spec.manifest.decode(self._run(kind="train", round_number=round_number).adapter)
@@ -47,6 +45,4 @@ class WorldNetwork:
     def _run(self, **fields: Any) -> JobResult:
         job = Job(spec=self._spec, parent_digest=self._store(self.parent.data), **fields)
         files = {digest: self._folder / digest for digest in job.input_digests}
-        result = run_job(self._network, job, files, self._folder / "in-process", self.runner)
-        self.traffic[job.kind] += result.outcome.traffic
-        return result
+        return run_job(self._network, job, files, self._folder / "in-process", self.runner)

@@ -29,7 +29,7 @@ from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.coordinator.journal import Journal, JournalEntry
 from tier_global.coordinator.mailbox import Delivery, Mailbox
 from tier_global.coordinator.relay import NodeReply, Relay
-from tier_global.coordinator.reporters import AbsenceReporter, CommunicationReporter
+from tier_global.coordinator.reporters import AbsenceReporter
 from tier_global.coordinator.roster import NodeIdCache, Roster
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.errors import RoundOverdueError
@@ -42,7 +42,6 @@ from tier_global.rounds.exchange import (
     Request,
     RevealRequest,
     TrainRequest,
-    WorkReply,
     WorkRequest,
     get_sender,
 )
@@ -113,7 +112,7 @@ class Coordinator:
         mailbox: Transport to the nodes.
         domain: EIP-712 domain of the Rounds contract, for checking signatures.
         clock: Time source.
-        journal: Receives timing and traffic of each request.
+        journal: Receives the timing of each request.
         node_id_cache: Remembers which connection belongs to which node between rounds.
         folder: Scratch folder for adapters.
         registered_only: Accept a connection only as the node that its Flower key is registered for.
@@ -144,7 +143,6 @@ class Coordinator:
         )
         self._aggregates = AggregatePublisher(self.hub, self.folder, self.clock)
         self._absences = AbsenceReporter(self.hub, self.clock)
-        self._communication = CommunicationReporter(self.hub, self.clock)
         self._relay = Relay(self.hub, self.domain, self.clock, signers, self._absences)
         self._waiting: dict[str, _PendingRequest] = {}
         self._last_sent_s: dict[tuple[str, Stage], float] = {}
@@ -219,8 +217,6 @@ class Coordinator:
         self._roster.identify_new_connections()
         for delivery in self.mailbox.collect():
             self._handle_delivery(delivery)
-        # Report first: the last attestation ends the round and this process.
-        self._communication.report(view)
         self._relay.submit_ready(view)
         for stage, nodes in self._missing(view):
             for node in nodes:
@@ -339,8 +335,6 @@ class Coordinator:
                 log.warning("%s: the reply for %s came from a different node", pending.stage, pending.node)
             case reply if reply.stage == pending.stage:
                 self._relay.add(NodeReply(pending.node, pending.stage, reply))
-                if isinstance(reply, WorkReply):
-                    self._communication.record(pending.node, reply.communication)
             case reply:
                 log.warning(
                     "%s: %s replied with the wrong stage: %s", pending.stage, pending.node, reply.stage
@@ -393,8 +387,6 @@ class Coordinator:
                 stage=pending.stage,
                 node=pending.node,
                 seconds=round(seconds, 3),
-                bytes_to_nodes=reply.fetched_bytes if isinstance(reply, WorkReply) else 0,
-                bytes_from_nodes=reply.stored_bytes if isinstance(reply, WorkReply) else 0,
                 node_seconds=dict(getattr(reply, "seconds", {})),
             )
         )

@@ -1,4 +1,4 @@
-"""The coordinator's journal of timing and traffic: one JSON line per completed request."""
+"""The coordinator's journal of timings: one JSON line per completed request."""
 
 import json
 import logging
@@ -12,8 +12,8 @@ log = logging.getLogger("collegium.coordinator")
 class JournalEntry:
     """One request and its reply.
 
-    ``seconds`` is the round-trip time measured by the coordinator. The byte counts and ``node_seconds`` are
-    reported by the node and are not verified.
+    ``seconds`` is the round-trip time measured by the coordinator. ``node_seconds`` is reported by the node,
+    and is not verified.
     """
 
     task: int
@@ -21,8 +21,6 @@ class JournalEntry:
     stage: str
     node: str
     seconds: float
-    bytes_to_nodes: int
-    bytes_from_nodes: int
     node_seconds: dict[str, float]
 
 

@@ -1,4 +1,4 @@
-"""The node's SQLite database of stored replies, aggregates, failures, byte counts and refused app bundles.
+"""The node's SQLite database of stored replies, aggregates, failures and refused app bundles.
 
 These invariants hold even if the process is killed at any point:
 
@@ -21,7 +21,6 @@ from pydantic import BaseModel, ConfigDict
 
 from contracts.digests import Digest
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
-from contracts.traffic import Activity, Communication, Tier, Traffic
 from tier_global.rounds.stages import Stage
 
 Kind = Literal["proposal", "vote", "attestation"]
@@ -49,15 +48,6 @@ CREATE TABLE IF NOT EXISTS failures (
     reason TEXT NOT NULL,
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
-) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS traffic (
-    task INTEGER NOT NULL,
-    round INTEGER NOT NULL,
-    tier TEXT NOT NULL,
-    activity TEXT NOT NULL,
-    sent_bytes INTEGER NOT NULL,
-    received_bytes INTEGER NOT NULL,
-    PRIMARY KEY (task, round, tier, activity)
 ) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS aggregates (
     task INTEGER NOT NULL,
@@ -244,36 +234,6 @@ class NodeDatabase:
     def last_aggregated_rounds(self) -> dict[int, int]:
         """Return, by task, the last round whose aggregate the node computed."""
         return dict(self._connection.execute("SELECT task, max(round) FROM aggregates GROUP BY task"))
-
-    def add_traffic(
-        self, task: int, round_number: int, tier: Tier, activity: Activity, traffic: Traffic
-    ) -> None:
-        """Add transferred bytes to a round's running totals.
-
-        Args:
-            task: The task's number.
-            round_number: The round's number within the task.
-            tier: ``outer`` for transfers with the hub, ``inner`` for those with the hospitals.
-            activity: What they were for.
-            traffic: The bytes, as seen from that tier's server.
-        """
-        self._connection.execute(
-            "INSERT INTO traffic VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (task, round, tier, activity)"
-            " DO UPDATE SET sent_bytes = sent_bytes + excluded.sent_bytes,"
-            " received_bytes = received_bytes + excluded.received_bytes",
-            (task, round_number, tier, activity, traffic.sent_bytes, traffic.received_bytes),
-        )
-
-    def communication(self, task: int, round_number: int) -> Communication:
-        """Return the bytes that the network has transferred in a round so far."""
-        rows = self._connection.execute(
-            "SELECT tier, activity, sent_bytes, received_bytes FROM traffic WHERE task = ? AND round = ?",
-            (task, round_number),
-        )
-        tiers: dict[Tier, dict[Activity, Traffic]] = {"outer": {}, "inner": {}}
-        for tier, activity, sent_bytes, received_bytes in rows:
-            tiers[tier][activity] = Traffic(sent_bytes=sent_bytes, received_bytes=received_bytes)
-        return Communication.model_validate(tiers)
 
     def list_replies(self) -> list[ReplySummary]:
         """List the node's stored proposals, votes and attestations, oldest first."""

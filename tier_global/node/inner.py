@@ -7,7 +7,7 @@ The backend is loaded by name, because the tiers do not import each other (ADR 0
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from operator import methodcaller
 from pathlib import Path
 from types import NoneType
@@ -26,7 +26,6 @@ from contracts.job import Job, JobFiles
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
-from contracts.traffic import Traffic
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
@@ -46,7 +45,6 @@ class TrainingResult:
     adapter: Buffer
     """A memory map, because the file can be as large as the model."""
     report: bytes
-    traffic: Traffic = field(default_factory=Traffic)
     records: int = 0
     """The sum of the counts that the hospitals released; 0 if they are withheld."""
 
@@ -54,18 +52,16 @@ class TrainingResult:
 class _ReportedCounts(BaseModel):
     """The part of a training report that the node reads."""
 
-    traffic: Traffic = Traffic()
     records: Annotated[int, Field(ge=0, lt=1 << 64)] = 0
 
 
 @with_config(ConfigDict(ser_json_inf_nan="constants"))
 @dataclass(frozen=True)
 class EvaluationResult:
-    """The losses of an evaluation job, and the bytes that it moved between server and hospitals."""
+    """The losses of an evaluation job."""
 
     losses_nats: Mapping[str, float]
     """Mean loss per target token for "parent" and each candidate; NaN if there is none."""
-    traffic: Traffic = field(default_factory=Traffic)
 
 
 @runtime_checkable
@@ -195,4 +191,4 @@ def read_training_result(out: Path) -> TrainingResult:
         counts = _ReportedCounts.model_validate_json(report)
     except ValueError as error:
         raise InnerJobError("the inner job's report is malformed") from error
-    return TrainingResult(adapter, report, counts.traffic, counts.records)
+    return TrainingResult(adapter, report, counts.records)

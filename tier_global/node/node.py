@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from secrets import token_bytes
-from typing import Any
 
 import collegium
 from collegium.common.hub_errors import HubError
@@ -31,7 +30,6 @@ from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.recipe import Recipe
-from contracts.traffic import Activity, Tier, Traffic
 from contracts.versions import NODE_MESSAGES, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
@@ -182,46 +180,26 @@ class Node:
         return view
 
     def _folder(self, request: WorkRequest) -> RoundFolder:
-        return RoundFolder(
-            self.state_folder,
-            request.task,
-            request.round,
-            self.store_factory(request.grant),
-            partial(self._count, request, "outer"),
-        )
+        return RoundFolder(self.state_folder, request.task, request.round, self.store_factory(request.grant))
 
     def _lineage(self, request: WorkRequest) -> Lineage:
         return Lineage(request.task, self.chain, self.database)
-
-    def _count(self, request: WorkRequest, tier: Tier, traffic: Traffic) -> None:
-        activity: Activity = "training" if isinstance(request, TrainRequest | OpenRequest) else "voting"
-        with _ignore_database_errors():
-            self.database.add_traffic(request.task, request.round, tier, activity, traffic)
-
-    def _work_reply_fields(self, request: WorkRequest, files: RoundFiles) -> dict[str, Any]:
-        """Return the fields common to every ``WorkReply``."""
-        return {
-            "task": request.task,
-            "round": request.round,
-            "fetched_bytes": files.fetched_bytes,
-            "stored_bytes": files.stored_bytes,
-            "communication": self.database.communication(request.task, request.round),
-        }
 
     def _run_once(
         self,
         request: WorkRequest,
         view: RoundView,
+        folder: RoundFolder,
         kind: type[Stored],
         run: Callable[[_StageContext], Stored],
-    ) -> tuple[Stored, RoundFiles]:
-        """Return the stage's stored result, after doing the work if there is none, and the round's files."""
-        folder, key = self._folder(request), (request.task, request.round, view.context)
+    ) -> Stored:
+        """Return the stage's stored result, after doing the work if there is none."""
+        key = request.task, request.round, view.context
         if (stored := self.database.find(kind, *key)) is None:
             with self._stage_context(request, view, folder) as work:
                 # Another process may have finished the work while this one waited for it.
                 stored = self.database.find(kind, *key) or self.database.store(run(work), *key)
-        return stored, folder.files
+        return stored
 
     @contextmanager
     def _stage_context(
@@ -299,13 +277,14 @@ class Node:
     # Training
 
     def _train(self, request: TrainRequest) -> TrainReply:
-        view = self._await_turn(request, Stage.TRAIN)
-        stored, files = self._run_once(request, view, StoredProposal, self._run_training)
+        view, folder = self._await_turn(request, Stage.TRAIN), self._folder(request)
+        stored = self._run_once(request, view, folder, StoredProposal, self._run_training)
         proposal = stored.opening.proposal(view.parent_digest)
         signature = self.signer.sign(proposal)
-        _upload_sealed_files(stored, files)
+        _upload_sealed_files(stored, folder.files)
         return TrainReply(
-            **self._work_reply_fields(request, files),
+            task=request.task,
+            round=request.round,
             proposal=proposal,
             signature=signature,
             opening=stored.opening,
@@ -316,7 +295,6 @@ class Node:
         started_unix_s = self.clock.now_unix_s()
         with work.folder.work_folder(Stage.TRAIN) as out, self._cancel_after_phase(work, out):
             trained = self.inner.train(*self._build_job(work, "train", {}), out)
-        self._count(work.request, "inner", trained.traffic)
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
@@ -339,17 +317,17 @@ class Node:
         stored = self.database.find(StoredProposal, request.task, request.round, view.context)
         if stored is None:
             raise NodeRefusalError("not_sealed", "this node has no sealed proposal in this round")
-        files = self._folder(request).files
-        _upload_sealed_files(stored, files)
-        return OpenReply(**self._work_reply_fields(request, files), opening=stored.opening)
+        _upload_sealed_files(stored, self._folder(request).files)
+        return OpenReply(task=request.task, round=request.round, opening=stored.opening)
 
     # Voting
 
     def _commit(self, request: CommitRequest) -> CommitReply:
         view = self._await_turn(request, Stage.COMMIT)
-        stored, files = self._run_once(request, view, StoredVote, self._run_scoring)
+        stored = self._run_once(request, view, self._folder(request), StoredVote, self._run_scoring)
         return CommitReply(
-            **self._work_reply_fields(request, files),
+            task=request.task,
+            round=request.round,
             commit=stored.commit,
             signature=self.signer.sign(stored.commit),
             seconds=stored.seconds,
@@ -388,7 +366,6 @@ class Node:
         )
         with work.folder.work_folder(work.stage) as scratch, self._cancel_after_phase(work, scratch / "out"):
             result = self.inner.evaluate(job, files, scratch / "out")
-        self._count(work.request, "inner", result.traffic)
         parent = Candidate(PARENT, work.parent.digest)
         return {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
 
@@ -408,9 +385,12 @@ class Node:
 
     def _attest(self, request: AttestRequest) -> AttestReply:
         view = self._await_turn(request, Stage.ATTEST)
-        stored, files = self._run_once(request, view, StoredAttestation, self._build_attestation)
+        stored = self._run_once(
+            request, view, self._folder(request), StoredAttestation, self._build_attestation
+        )
         return AttestReply(
-            **self._work_reply_fields(request, files),
+            task=request.task,
+            round=request.round,
             attestation=stored.attestation,
             signature=self.signer.sign(stored.attestation),
             seconds=stored.seconds,

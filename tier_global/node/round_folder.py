@@ -14,7 +14,6 @@ from pathlib import Path
 
 from collegium.common.system.clock import Clock
 from collegium.common.system.files import try_lock
-from contracts.traffic import Traffic
 from tier_global.errors import NodeRefusalError, TierGlobalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.files import RoundFiles, Store
@@ -59,23 +58,15 @@ class RoundFolder:
         task: The task's number.
         round_number: The round's number within the task.
         store: Where missing files are downloaded from.
-        on_transfer: Called with the bytes of each download and upload.
     """
 
-    def __init__(
-        self,
-        state_folder: Path,
-        task: int,
-        round_number: int,
-        store: Store,
-        on_transfer: Callable[[Traffic], None] = lambda _: None,
-    ) -> None:
+    def __init__(self, state_folder: Path, task: int, round_number: int, store: Store) -> None:
         self._rounds = state_folder / _ROUNDS
         self._lock_file = state_folder / _LOCKS / str(task)
         self._task = task
         self._round = round_number
         self.path = self._rounds / f"{task}-{round_number}"
-        self.files = RoundFiles(self.path / _FILES, store, on_transfer)
+        self.files = RoundFiles(self.path / _FILES, store)
 
     def adopt(self, digest: str) -> bool:
         """Move a file here from an earlier round's folder, if any; return whether an intact one is here."""

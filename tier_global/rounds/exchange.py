@@ -24,13 +24,11 @@ from contracts.protocol.messages import (
     TaskNumber,
 )
 from contracts.sanitize import sanitize_line
-from contracts.traffic import Communication
 from contracts.versions import NODE_MESSAGES, Version
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
 """Human-readable text, sanitized because it appears in logs and on the dashboard."""
-ByteCount = Annotated[int, Field(ge=0, le=1 << 50)]
 Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
 
 
@@ -45,15 +43,6 @@ class _WorkRequest(_Exchange):
     grant: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_\-]{1,200}$"), Field(repr=False)]
     """A token that gives access to the round's files at the hub."""
     hub_version: Version = Field(default_factory=lambda: NODE_MESSAGES.label(collegium.__version__))
-
-
-class WorkReply(_Exchange):
-    """Base of replies that involve file transfers; the byte counts are self-reported by the node."""
-
-    fetched_bytes: ByteCount = 0
-    stored_bytes: ByteCount = 0
-    communication: Communication = Communication()
-    """Bytes transferred in the round so far. Cumulative, so lost or repeated replies do no harm."""
 
 
 class IdentifyRequest(_Exchange):
@@ -101,7 +90,7 @@ class IdentifyReply(_Exchange):
     signature: Signature
 
 
-class TrainReply(WorkReply):
+class TrainReply(_Exchange):
     """A signed, sealed proposal whose files have been uploaded.
 
     Only the hub may see the opening and the files until the Training phase ends.
@@ -114,14 +103,14 @@ class TrainReply(WorkReply):
     seconds: Seconds
 
 
-class OpenReply(WorkReply):
+class OpenReply(_Exchange):
     """The digests behind a sealed proposal whose files have been uploaded."""
 
     stage: Literal["open"] = "open"
     opening: Opening
 
 
-class CommitReply(WorkReply):
+class CommitReply(_Exchange):
     """A signed commitment to scores."""
 
     stage: Literal["commit"] = "commit"
@@ -137,7 +126,7 @@ class RevealReply(_Exchange):
     reveal: Reveal
 
 
-class AttestReply(WorkReply):
+class AttestReply(_Exchange):
     """A signed attestation of the aggregate."""
 
     stage: Literal["attest"] = "attest"

@@ -4,7 +4,7 @@ Each file is verified against its digest on first use, so the hub and any cache 
 are validated and aggregated from disk; only data passed to ``write_bytes`` is held in memory in full.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Protocol
 
@@ -17,7 +17,6 @@ from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, open_parent
 from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal, weigh_proposals
-from contracts.traffic import Traffic
 
 _MISSING_FILE_CODES = ("not_found", "proposal_deleted", "wrong_bytes", "artifact_too_large")
 """Refusals that concern the file itself, as opposed to the caller or the timing."""
@@ -35,8 +34,8 @@ class Store(Protocol):
             max_bytes: Larger artifacts are refused.
         """
 
-    def upload(self, digest: str, file: Path) -> int:
-        """Upload a file, resuming an interrupted upload, and return how many of its bytes had to be sent."""
+    def upload(self, digest: str, file: Path) -> None:
+        """Upload a file, resuming an interrupted upload."""
 
 
 class RoundFileMissingError(HubRejectedError):
@@ -51,18 +50,13 @@ class RoundFiles:
     Args:
         folder: The local folder, created if missing.
         store: Where files are downloaded from and uploaded to.
-        on_transfer: Called with the bytes of each completed transfer, as seen from the hub.
     """
 
-    def __init__(
-        self, folder: Path, store: Store, on_transfer: Callable[[Traffic], None] = lambda _: None
-    ) -> None:
+    def __init__(self, folder: Path, store: Store) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._folder = folder
         self._store = store
-        self._on_transfer = on_transfer
         self._checked: set[str] = set()
-        self.fetched_bytes = self.stored_bytes = 0
 
     def has(self, digest: str) -> bool:
         """Return whether the round's local folder holds an intact file with this SHA-256 digest."""
@@ -91,8 +85,6 @@ class RoundFiles:
                     ) from refusal
                 raise
             self._checked.add(digest)
-            self.fetched_bytes += (size_bytes := path.stat().st_size)
-            self._on_transfer(Traffic(sent_bytes=size_bytes))
         return path
 
     def spec(self, digest: str) -> TaskSpec:
@@ -181,9 +173,7 @@ class RoundFiles:
 
     def upload(self, digest: str) -> None:
         """Upload the round's local file with this digest to the hub's artifact store."""
-        size_bytes = self._store.upload(digest, self._folder / digest)
-        self.stored_bytes += size_bytes
-        self._on_transfer(Traffic(received_bytes=size_bytes))
+        self._store.upload(digest, self._folder / digest)
 
     def remove(self, digest: str) -> None:
         """Delete the local file with this digest, if there is one."""

@@ -29,7 +29,6 @@ from contracts.protocol.messages import (
 )
 from contracts.protocol.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
-from contracts.traffic import Communication
 from tier_global.rounds.exchange import RoundMessage
 
 NodeMessage = Approval | Revocation | Rotation
@@ -96,9 +95,9 @@ class HttpStore:
                 self._cache = None
         artifacts.download(self._files, digest, file, max_bytes)
 
-    def upload(self, digest: str, file: Path) -> int:
-        """Upload a file to the hub under its digest, and return how many of its bytes had to be sent."""
-        return artifacts.upload(self._files, digest, file)
+    def upload(self, digest: str, file: Path) -> None:
+        """Upload a file to the hub under its digest."""
+        artifacts.upload(self._files, digest, file)
 
 
 class HttpHub(HttpStore):
@@ -186,18 +185,6 @@ class HttpHub(HttpStore):
         """
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
-
-    def report_communication(self, task: int, round_number: int, node: str, report: Communication) -> None:
-        """Pass on to the hub how many bytes a network has transferred in a round so far.
-
-        Args:
-            task: The task's number.
-            round_number: The round's number within the task.
-            node: The address of the network's node.
-            report: The node's own counts.
-        """
-        path = f"/v1/tasks/{task}/rounds/{round_number}/communication/{node}"
-        self._api.send("PUT", path, json=report.model_dump(mode="json"))
 
     def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
         """Report the aggregate that the coordinator computed, for the hub to compare with the chain's.

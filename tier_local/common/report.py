@@ -14,7 +14,6 @@ from contracts.digests import Digest
 from contracts.task.base_model import Precision
 from contracts.task.recipe import Recipe
 from contracts.task.training import Schedule
-from contracts.traffic import Traffic
 from tier_local.common.devices import DeviceType
 from tier_local.common.files import atomic_write_unsynced
 from tier_local.common.network import SiteName
@@ -45,8 +44,6 @@ class RoundReport(BaseModel):
     sites_left_out: dict[SiteName, ExclusionReason]
     records: int
     """Their training or held-out records."""
-    traffic: Traffic = Traffic()
-    """Bytes of the files that the network's server sent to its sites and received from them."""
 
     def write(self, folder: Path) -> None:
         """Write ``report.json`` into ``folder``."""

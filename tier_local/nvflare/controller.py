@@ -129,7 +129,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         """Return the replies, by site, that were fully fetched in time."""
         stop = Signal(parent=self.abort_signal)
         transport = CellTransport(
-            self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, delivery.meter, peers=len(delivery.sites)
+            self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, peers=len(delivery.sites)
         )
         fetches: dict[str, Future[T | Failure]] = {}
         share_deadline_unix_s = _share_deadline(roster, delivery)

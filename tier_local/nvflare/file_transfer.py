@@ -20,7 +20,6 @@ from nvflare.fuel.f3.cellnet.defs import MessageHeaderKey, ReturnCode
 from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC, request_download_chunk
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
-from contracts.traffic import Traffic, TrafficMeter
 from tier_local.common.errors import JobFailedError
 from tier_local.exchange.messages import FileReference
 from tier_local.exchange.transfers import CHUNK_BYTES
@@ -44,19 +43,10 @@ class CellTransport:
         cell: This process's NVFlare cell.
         stop: Cancels downloads when triggered.
         chunk_timeout_seconds: Timeout of one request, whose chunk may queue behind the rest of its window.
-        meter: Counts every chunk that is served or downloaded.
         peers: The number of processes that download from this one at the same time.
     """
 
-    def __init__(
-        self,
-        cell: Cell,
-        stop: Signal,
-        chunk_timeout_seconds: float,
-        meter: TrafficMeter | None = None,
-        peers: int = 1,
-    ) -> None:
-        self._meter = meter or TrafficMeter()
+    def __init__(self, cell: Cell, stop: Signal, chunk_timeout_seconds: float, peers: int = 1) -> None:
         self._cell, self._stop, self._chunk_timeout_seconds = cell, stop, chunk_timeout_seconds
         self._window = min(max(MAX_CHUNKS_IN_FLIGHT // max(peers, 1), 1), MAX_WINDOW)
         self._published: list[tuple[ObjectDownloader, BinaryIO]] = []
@@ -71,7 +61,7 @@ class CellTransport:
         self._published.append((downloads, file))
         return FileReference(
             owner_cell=self._cell.get_fqcn(),
-            reference=downloads.add_object(_ChunkProducer(file, self._meter)),
+            reference=downloads.add_object(_ChunkProducer(file)),
             window=self._window,
         )
 
@@ -116,7 +106,6 @@ class CellTransport:
             raise JobFailedError("file download failed: the sender's reply is malformed") from error
         if not (is_expected and type(chunk) is bytes and len(chunk) == min(CHUNK_BYTES, size_bytes - start)):
             raise JobFailedError(f"file download failed: the chunk is not from a file of {size_bytes} bytes")
-        self._meter.add(Traffic(received_bytes=len(chunk)))
         return chunk
 
     def _request_chunk(self, reference: FileReference, start: int, stop: Signal) -> Any:
@@ -142,9 +131,9 @@ class CellTransport:
 class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     """Serves a file in chunks to any number of concurrent downloaders."""
 
-    def __init__(self, file: BinaryIO, meter: TrafficMeter) -> None:
+    def __init__(self, file: BinaryIO) -> None:
         super().__init__(file)
-        self._file, self._meter = file, meter
+        self._file = file
         self._size_bytes = os.fstat(file.fileno()).st_size
 
     def produce(self, state: dict[str, Any], requester: str) -> tuple[str, bytes | None, dict[str, int]]:
@@ -152,6 +141,4 @@ class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no typ
         start = state.get(_START) if state else None
         if type(start) is not int or not 0 <= start <= self._size_bytes:
             return ProduceRC.ERROR, None, {}
-        chunk = os.pread(self._file.fileno(), CHUNK_BYTES, start)
-        self._meter.add(Traffic(sent_bytes=len(chunk)))
-        return ProduceRC.OK, chunk, {_SIZE: self._size_bytes}
+        return ProduceRC.OK, os.pread(self._file.fileno(), CHUNK_BYTES, start), {_SIZE: self._size_bytes}

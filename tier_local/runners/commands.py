@@ -148,7 +148,6 @@ def _summarize(network: Network, job: Job, result: JobResult) -> RoundReport:
         sites=len(result.outcome.sites),
         sites_left_out=result.outcome.sites_left_out,
         records=result.outcome.records,
-        traffic=result.outcome.traffic,
     )
 
 

@@ -12,12 +12,11 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Literal, NamedTuple, Protocol, TypeVar
+from typing import BinaryIO, Literal, Protocol, TypeVar
 
 from contracts.adapter.manifest import Buffer
 from contracts.errors import ProtocolError
 from contracts.job import Job, JobKind
-from contracts.traffic import Traffic
 from tier_local.common.errors import DeadlineExceededError, InnerRoundError, check_deadline
 from tier_local.common.files import mmap_copy
 from tier_local.common.network import Network, Site
@@ -58,13 +57,6 @@ class Cancelled(BaseException):
     """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
 
 
-class SiteResponse(NamedTuple):
-    """A site's message, and the bytes that it has fetched for it."""
-
-    message: Meta
-    fetched_bytes: int
-
-
 @dataclass(frozen=True)
 class SiteCall:
     """A request to one site, with all that another process needs to serve it.
@@ -81,7 +73,7 @@ class SiteCall:
     folder: Path
     deadline_unix_s: float
 
-    def serve(self, cache: SiteCache, on_progress: Callable[[Progress], None]) -> SiteResponse:
+    def serve(self, cache: SiteCache, on_progress: Callable[[Progress], None]) -> Meta:
         """Run the site's code. Raises `Cancelled` between two steps if the deadline has passed."""
 
         def report(progress: Progress) -> None:
@@ -91,9 +83,7 @@ class SiteCall:
                 raise Cancelled(str(error)) from None
             on_progress(progress)
 
-        transport = _FolderTransport(self.folder)
-        message = handle_request(self.site, self.message, transport, cache, report)
-        return SiteResponse(message, transport.fetched_bytes)
+        return handle_request(self.site, self.message, _FolderTransport(self.folder), cache, report)
 
 
 class SiteHost(Protocol):
@@ -104,7 +94,7 @@ class SiteHost(Protocol):
 
     def serve(
         self, calls: Sequence[SiteCall], on_progress: Callable[[str, Progress], None]
-    ) -> Iterator[SiteResponse]:
+    ) -> Iterator[Meta]:
         """Yield the response to each call, in order. `on_progress` also gets the site's name."""
 
     def close(self) -> None:
@@ -122,7 +112,7 @@ class _SerialHost:
 
     def serve(
         self, calls: Sequence[SiteCall], on_progress: Callable[[str, Progress], None]
-    ) -> Iterator[SiteResponse]:
+    ) -> Iterator[Meta]:
         return (call.serve(self._cache, partial(on_progress, call.site.site)) for call in calls)
 
     def close(self) -> None:
@@ -235,7 +225,7 @@ class _LocalSites:
             transport = _FolderTransport(Path(folder))
             if delivery.precheck is not None:
                 checks = self._call(delivery.sites, delivery.precheck, transport.folder)
-                replies = {site: each for site, each, _ in checks if isinstance(each, Failure)}
+                replies = {site: each for site, each in checks if isinstance(each, Failure)}
             request = delivery.publish(transport, self.job.spec.manifest, self.work)
             sites = set(delivery.sites) - replies.keys()
             responses = self._call(sites, request, transport.folder)
@@ -244,22 +234,18 @@ class _LocalSites:
                 # As in a deployed network, a precheck offers the task to every site.
                 if failures > delivery.spare_sites and not isinstance(request, Precheck):
                     break
-                site, reply, sent_bytes = next(responses)
+                site, reply = next(responses)
                 replies[site] = delivery.receive(ReplyReader(self.job, transport, self.work), reply)
-                delivery.meter.add(Traffic(sent_bytes=sent_bytes))
-            delivery.meter.add(Traffic(received_bytes=transport.fetched_bytes))
         return replies
 
-    def _call(
-        self, sites: Collection[str], request: Request, folder: Path
-    ) -> Iterator[tuple[str, Reply, int]]:
-        """Yield each site's name, reply and fetched bytes, in name order. A serial host works lazily."""
+    def _call(self, sites: Collection[str], request: Request, folder: Path) -> Iterator[tuple[str, Reply]]:
+        """Yield each site's name and reply, in name order. A serial host works lazily."""
         message, deadline_unix_s = encode_request(request), self.job.deadline_unix_s
         calls = [SiteCall(self._files[site], message, folder, deadline_unix_s) for site in sorted(sites)]
         for site, response in zip(sorted(sites), self._host.serve(calls, self._update_progress), strict=True):
-            reply = decode_reply(response.message)
-            self.heartbeats.record(decode_heartbeat(site, response.message), reply)
-            yield site, reply, response.fetched_bytes
+            reply = decode_reply(response)
+            self.heartbeats.record(decode_heartbeat(site, response), reply)
+            yield site, reply
 
     def _update_progress(self, site: str, progress: Progress) -> None:
         self._latest[site] = progress
@@ -280,7 +266,6 @@ class _FolderTransport:
     """`FileTransport` between processes that share a folder."""
 
     folder: Path
-    fetched_bytes: int = 0
 
     def publish(self, file: BinaryIO) -> FileReference:
         with file, tempfile.NamedTemporaryFile(dir=self.folder, delete=False) as copy:
@@ -291,5 +276,4 @@ class _FolderTransport:
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
         with (self.folder / reference.reference).open("rb") as file:
             shutil.copyfileobj(file, into)
-            self.fetched_bytes += file.tell()
         into.flush()

@@ -26,8 +26,9 @@ from collegium.common.system.processes import die_with_parent, kill_group
 from tier_local.common.devices import count_gpus
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.report import Progress
+from tier_local.exchange.messages import Meta
 from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
-from tier_local.runners.in_process import Cancelled, SiteCall, SiteResponse
+from tier_local.runners.in_process import Cancelled, SiteCall
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.resources import VISIBLE_GPUS, measure_free_bytes
 from tier_local.site.settings import SiteFile
@@ -102,14 +103,14 @@ class SitePool:
 
     def serve(
         self, calls: Sequence[SiteCall], on_progress: Callable[[str, Progress], None]
-    ) -> Iterator[SiteResponse]:
+    ) -> Iterator[Meta]:
         """Have reserved sites work at the same time, and yield their responses once all have finished.
 
         Raises:
             JobFailedError: A worker has died.
             Cancelled: The deadline passed.
         """
-        queues, results = defaultdict[Connection, list[SiteCall]](list), dict[str, SiteResponse | Cancelled]()
+        queues, results = defaultdict[Connection, list[SiteCall]](list), dict[str, Meta | Cancelled]()
         for call in calls:
             queues[self._select_worker(call.site).connection].append(call)
         for connection, queue in queues.items():

@@ -9,7 +9,6 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
 from contracts.job import JobKind
-from contracts.traffic import Traffic
 from contracts.validation.statistics import NetworkValidation
 from tier_local.common.devices import DeviceType
 from tier_local.common.errors import (
@@ -53,8 +52,6 @@ class Outcome(BaseModel, frozen=True, extra="forbid"):
     sites: tuple[SiteName, ...] = ()
     """The sites whose replies were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}
-    traffic: Traffic = Traffic()
-    """Bytes of the files that the network's server sent to its sites and received from them."""
     statistics: DatasetStatistics | None = None
     """The sum over the sites; set only in a statistics job."""
     validation: NetworkValidation | None = None

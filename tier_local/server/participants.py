@@ -10,7 +10,6 @@ from collegium.common.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
 from contracts.buffers import split_buffer
 from contracts.errors import ProtocolError
-from contracts.traffic import TrafficMeter
 from tier_local.common.errors import (
     PROCESS_KILLED_MESSAGE,
     InvalidInputError,
@@ -62,7 +61,6 @@ class Delivery(Generic[T]):
     time_share: float = 1.0
     spare_sites: int = 0
     precheck: Precheck | None = None
-    meter: TrafficMeter = field(default_factory=TrafficMeter)
 
     @property
     def min_replies(self) -> int:
@@ -118,7 +116,6 @@ class Participants:
         active: The sorted sites that still take part.
         left_out: The reason why each other site does not.
         refusals: The policy rule of each of those that refused.
-        meter: The job's traffic.
     """
 
     def __init__(self, roster: Roster, send: Send) -> None:
@@ -127,7 +124,6 @@ class Participants:
         self.active = sorted(roster.sites)
         self.left_out: dict[str, ExclusionReason] = {}
         self.refusals: dict[str, Rule] = {}
-        self.meter = TrafficMeter()
 
     def ask(self, delivery: Delivery[T], *, min_sites: int = 0) -> dict[str, T]:
         """Return the successful replies in order of site name, so that no result depends on timing.
@@ -144,7 +140,7 @@ class Participants:
         if not self._has_asked and not isinstance(request, Precheck):
             delivery = replace(delivery, precheck=Precheck(job=request.job))
         self._has_asked = True
-        replies = self._send(replace(delivery, meter=self.meter, spare_sites=len(self.active) - required))
+        replies = self._send(replace(delivery, spare_sites=len(self.active) - required))
         results: dict[str, T] = {}
         for site in sorted(delivery.sites):
             if site not in replies:

@@ -84,13 +84,7 @@ def run_workflow(
     else:
         counts = sites.ask(Delivery(Statistics(job=header), ReplyReader.read_statistics, sites.active))
         outcome = _aggregate_statistics(list(counts.values()))
-    return outcome.model_copy(
-        update={
-            "sites": tuple(sites.active),
-            "sites_left_out": sites.left_out,
-            "traffic": sites.meter.traffic,
-        }
-    )
+    return outcome.model_copy(update={"sites": tuple(sites.active), "sites_left_out": sites.left_out})
 
 
 def _deliver(request: Deliver, model: Buffer, sites: Sequence[str], send: Send) -> Outcome:

@@ -16,7 +16,6 @@ from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.models.service import compare_models
 from orchestrator.rounds.absences import load_absences
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
-from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_fault_response, build_round_responses
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
@@ -45,7 +44,6 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
             round=build_round_responses(unit, [state], ctx.services.clock)[0],
             effects={each.node: state.get_measured_effect(each) for each in state.proposals},
             absences=load_absences(unit, state),
-            communication=load_communication(unit, task, round_number, round_number),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
             weight_shares=compute_weight_shares(store, found.spec_digest, state),
             submission_times={(each.kind, each.node): each.created_unix_s for each in events},

@@ -29,7 +29,6 @@ from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import load_progress
 from orchestrator.rounds.absences import build_absences, load_absence_notes
 from orchestrator.rounds.comments import CommentRequest, CommentService
-from orchestrator.rounds.communication import load_communication
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.lifecycle import load_parts, redact_part
 from orchestrator.tasks.responses import build_improvement_responses
@@ -85,7 +84,6 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             curve=unit[EvaluationRepository].curves([found])[task],
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
             progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
-            communication=load_communication(unit, task, 1, found.rounds_requested),
             parts=[redact_part(each, ctx.session) for each in load_parts(unit, require_task(unit, task))],
         )
 

@@ -43,9 +43,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_node": _ALL,
     "get_overview": _USERS,
     "get_round": _ALL,
-    "get_round_communication": _ALL,
     "get_task": _ALL,
-    "get_task_communication": _ALL,
     "list_absences": _ALL,
     "get_aggregate_checks": _ALL,
     "list_approvals": _ALL,
@@ -80,7 +78,6 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "attest": _ROUNDS,
     "report_absences": _ROUNDS,
     "report_aggregate": _ROUNDS,
-    "report_communication": _ROUNDS,
     # Consortium administration.
     "admit_node": _ADMIN,
     "create_task": _ADMIN,

@@ -209,7 +209,6 @@ def test_a_round_runs_to_its_end(consortium: Consortium) -> None:
     lines = [json.loads(line) for line in (consortium.folder / "journal.jsonl").read_text().splitlines()]
     stages = [line["stage"] for line in lines if line["task"] == task]
     assert {stage: stages.count(stage) for stage in stages}["train"] == NODES
-    assert all(line["bytes_from_nodes"] > 0 for line in lines if line["stage"] == "train")
 
 
 def expected_aggregate(hub: HubDouble, task: int) -> bytes:

@@ -98,13 +98,6 @@ def browser(scenario: Scenario) -> TestClient:
     return signed_in_client(scenario, create_test_app(scenario), "admin")
 
 
-def test_task_round_and_model_show_their_communication_cost(showcase: Showcase) -> None:
-    expected = {"round": "268.9", "task": "806.6", "model": "806.6"}
-    for name, browser, path in showcase.pages():
-        if name in expected:
-            assert f"{expected[name]}\u00a0MB" in browser.get(path).text, name
-
-
 def test_every_page_is_cheap_plain_and_without_inline_code(showcase: Showcase) -> None:
     for name, browser, path in showcase.pages():
         with statements(showcase.scenario.database) as sent:

@@ -28,6 +28,7 @@ SCHEMAS = {
     "0111": "e99a7b80073e518b",
     "0112": "2dc51925324a640c",
     "0113": "e38982198cf07653",
+    "0114": "633f5bbbb5733771",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -92,6 +93,7 @@ def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, database
             *("task_reports", "task_waits", "sent_notices"),
         ):
             connection.exec_driver_sql(f"DROP TABLE {table}")
+        connection.exec_driver_sql("CREATE TABLE round_traffic (task BIGINT)")
         connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")
     migrate(url)
     with engine.begin() as connection:

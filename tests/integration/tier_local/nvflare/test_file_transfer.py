@@ -20,7 +20,6 @@ from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
-from contracts.traffic import TrafficMeter
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.transport_double import TransportDouble
 from tier_local.common.errors import JobFailedError
@@ -250,7 +249,7 @@ def test_malformed_request_gets_an_error(wrong: dict[str, object], tmp_path: Pat
     with tempfile.TemporaryFile(dir=tmp_path) as file:
         file.write(b"x")
         file.flush()
-        produce: Callable[..., Any] = _ChunkProducer(file, TrafficMeter()).produce
+        produce: Callable[..., Any] = _ChunkProducer(file).produce
         assert produce(wrong, "site-1")[0] == ProduceRC.ERROR
         assert produce({"start": 0}, "site-1")[:2] == (ProduceRC.OK, b"x")
 

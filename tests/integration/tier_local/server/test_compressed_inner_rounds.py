@@ -15,12 +15,12 @@ from contracts.digests import sha256_digest
 from contracts.job import Job
 from contracts.task import TaskSpec
 from contracts.task.communication import count_hospital_bytes, get_inner_format
-from contracts.traffic import Traffic
 from tests.integration.tier_local.server.test_inner_rounds import record_calls, with_training
 from tests.support.local_world import LocalWorld, make_world
 from tests.support.replies import decode_success
 from tests.support.task_specs import changed
 from tests.support.training_site import TrainingSite
+from tests.support.transfers import record_transfers
 from tier_local.common.network import Network
 from tier_local.exchange.compression import DeltaEncoder, require_delta_format
 from tier_local.exchange.messages import Train, decode_request, is_failure
@@ -112,15 +112,14 @@ def test_only_the_parent_travels_whole_and_the_log_names_what_left(
         return data
 
     monkeypatch.setattr(replies, "fetch_file", fetch_and_record)
-    result = train(world, spec, network := set_up_network(world, spec))
+    with record_transfers() as sizes_bytes:
+        train(world, spec, network := set_up_network(world, spec))
 
     delta_bytes = get_inner_format(spec).file_bytes
-    assert result.outcome.traffic == Traffic(
-        sent_bytes=len(SITES) * (spec.manifest.file_bytes + (INNER_ROUNDS - 1) * delta_bytes),
-        received_bytes=len(SITES) * INNER_ROUNDS * delta_bytes,
-    )
+    per_site = [spec.manifest.file_bytes] + [delta_bytes] * (2 * INNER_ROUNDS - 1)
+    assert sorted(sizes_bytes) == sorted(per_site * len(SITES))
     assert list_logged_updates(network) == sorted(received)
-    later_round_bytes = result.outcome.traffic.total_bytes / len(SITES) - spec.manifest.file_bytes
+    later_round_bytes = sum(sizes_bytes) / len(SITES) - spec.manifest.file_bytes
     assert count_hospital_bytes(spec, proposals=0) == later_round_bytes
 
 

@@ -14,10 +14,10 @@ from contracts.task.communication import get_inner_format
 from contracts.task.parent import next_parent
 from contracts.task.proposal import decode_proposal
 from contracts.task.recipe import Recipe
-from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed, encode_proposal
 from tests.support.training_site import TrainingSite
+from tests.support.transfers import record_transfers
 from tests.support.world_network import WorldNetwork
 from tier_local.exchange.messages import is_failure
 from tier_local.learning.kinds.base import RecordEncoder
@@ -116,20 +116,18 @@ def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWo
 def test_vote_from_proposals_gives_the_losses_of_whole_adapters(world: LocalWorld) -> None:
     spec = changed(world.spec, compression={"method": "quantized_delta"})
     network = WorldNetwork(world, spec)
-    files = [encode_proposal(spec, network.parent.adapter, network.train(number)) for number in (1, 2)]
+    with record_transfers() as training_bytes:
+        files = [encode_proposal(spec, network.parent.adapter, network.train(number)) for number in (1, 2)]
     proposals = {sha256_digest(data): data for data in files}
     contributions = [
         Contribution(digest, digest, decode_proposal(spec, network.parent.adapter, data))
         for digest, data in proposals.items()
     ]
 
-    losses = network.evaluate({"all": Recipe.from_contributions(contributions)}, files)
+    with record_transfers() as voting_bytes:
+        losses = network.evaluate({"all": Recipe.from_contributions(contributions)}, files)
 
     # Each of the two sites downloads the parent once, and uploads an update in each round.
-    assert network.traffic == {
-        "train": Traffic(
-            sent_bytes=2 * len(network.parent.data), received_bytes=4 * get_inner_format(spec).file_bytes
-        ),
-        "evaluate": Traffic(sent_bytes=2 * sum(map(len, files))),
-    }
+    assert sorted(training_bytes) == [get_inner_format(spec).file_bytes] * 4 + [len(network.parent.data)] * 2
+    assert voting_bytes == [*map(len, files)] * 2
     assert losses == network.evaluate({"all": next_parent(spec, network.parent, contributions).adapter})

@@ -77,41 +77,12 @@ def test_rejected_proposal_costs_one_more_evaluation(sim: Sim) -> None:
     assert jobs == dict.fromkeys(sim.nodes, 2)
 
 
-def test_journal_records_every_stage_with_its_bytes(sim: Sim) -> None:
+def test_journal_records_the_time_of_each_training(sim: Sim) -> None:
     sim.coordinate()
 
     trained = [entry for entry in sim.journal.entries if entry.stage == "train"]
     assert {entry.node for entry in trained} == set(sim.chain.proposers)
-    assert all(
-        entry.bytes_to_nodes > len(INITIAL_ADAPTER) and entry.bytes_from_nodes > len(INITIAL_ADAPTER)
-        for entry in trained
-    )
     assert all("train" in entry.node_seconds for entry in trained)
-    commits = [entry for entry in sim.journal.entries if entry.stage == "commit"]
-    assert all(entry.bytes_to_nodes >= 2 * len(INITIAL_ADAPTER) for entry in commits)
-
-
-def test_hub_learns_each_transfer_once_despite_lost_replies(sim: Sim) -> None:
-    for node in sim.nodes.values():
-        node.crash.points.append("after the record")
-    sim.kill_coordinator_at = {5, 9}
-
-    assert sim.coordinate() is Phase.FINAL
-
-    for address, node in sim.nodes.items():
-        outer, inner = sim.hub.communication[address].outer, sim.hub.communication[address].inner
-        downloaded_bytes = sum(len(sim.chain.artifacts[digest]) for digest in node.fetched)
-        assert (outer.training + outer.voting).sent_bytes == downloaded_bytes
-        assert (outer.training.received_bytes > len(INITIAL_ADAPTER)) == (address in sim.chain.proposers)
-        assert (inner.training.total_bytes, inner.voting.total_bytes) == (50 * node.inner.jobs["train"], 7)
-
-
-def test_round_does_not_depend_on_reporting_bytes(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    def unavailable(*_: object) -> None:
-        raise HubUnavailableError("the hub responded with 503")
-
-    monkeypatch.setattr(sim.hub, "report_communication", unavailable)
-    assert sim.coordinate() is Phase.FINAL
 
 
 def test_file_is_sent_to_a_node_once_and_never_to_its_author(sim: Sim) -> None:

@@ -200,18 +200,13 @@ def test_stored_reply_is_signed_again_with_a_new_key(sim: Sim) -> None:
     assert node.inner.jobs["train"] == 1
 
 
-def comparable(reply: Reply) -> dict[str, Any]:
-    """Return the reply's content without its transfer statistics."""
-    return reply.model_dump(exclude={"fetched_bytes", "stored_bytes", "communication"})
-
-
 def test_repeated_request_does_not_retrain(sim: Sim) -> None:
     reply = send(sim, train_request())
     assert isinstance(reply, TrainReply)
     # Not even if the hub has lost everything: the node uploads the proposal's files again.
     sim.chain.artifacts.clear()
 
-    assert comparable(send(sim, train_request())) == comparable(reply)
+    assert send(sim, train_request()) == reply
     assert sim.chain.artifacts.keys() == {reply.opening.adapter_digest, reply.opening.report_digest}
     assert first_proposer(sim).inner.jobs["train"] == 1
 
@@ -430,7 +425,7 @@ def test_repeated_request_gets_the_same_commitment(sim: Sim) -> None:
 
     reply = send(sim, COMMIT, voter)
 
-    assert comparable(send(sim, COMMIT, voter)) == comparable(reply)
+    assert send(sim, COMMIT, voter) == reply
     assert voter.inner.jobs["evaluate"] == 1
 
 

@@ -38,14 +38,14 @@ def make_round_folder(state_folder: Path, task: int = 1, round_number: int = 1) 
 
 
 def test_file_is_fetched_once_and_again_if_corrupted(tmp_path: Path) -> None:
-    fetched_bytes = []
+    store, downloads = SimStore({PARENT: INITIAL_ADAPTER}), []
     for spoils in (False, True, False):
-        files = make_round_folder(tmp_path).files
+        files = RoundFolder(tmp_path, 1, 1, store).files
         assert files.path(PARENT).read_bytes() == INITIAL_ADAPTER
-        fetched_bytes.append(files.fetched_bytes)
+        downloads.append(len(store.fetched))
         if spoils:
             files.path(PARENT).write_bytes(INITIAL_ADAPTER[:-1] + b"!")
-    assert fetched_bytes == [len(INITIAL_ADAPTER), 0, len(INITIAL_ADAPTER)]
+    assert downloads == [1, 1, 2]
 
 
 def test_round_files_are_private(tmp_path: Path) -> None:

@@ -416,8 +416,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
     assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
 
     assert (again.returncode, again.stderr) == (0, "")
-    # The site may have downloaded the parent before it froze.
-    varying = {"seconds": 0, "traffic": 0}
+    varying = {"seconds": 0}
     assert report_in(tmp_path / "again") | varying == report | varying
 
 

@@ -1,0 +1,11 @@
+"""Drops the tables of the features that 0.3.0 removes."""
+
+from alembic import op
+
+revision = "0114"
+down_revision = "0113"
+
+
+def upgrade() -> None:
+    """Drop the tables."""
+    op.drop_table("round_traffic")
