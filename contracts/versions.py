@@ -68,7 +68,7 @@ class Format:
 
 TASK_SPEC = Format("task", 3)
 POLICY = Format("policy", 2)
-HUB_SETTINGS = Format("hub-settings", 1)
+HUB_SETTINGS = Format("hub-settings", 2)
 NODE_SETTINGS = Format("node-settings", 1)
 HOSPITAL_SETTINGS = Format("hospital-settings", 1)
 NODE_MESSAGES = Format("node", 2)

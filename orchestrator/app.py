@@ -25,14 +25,7 @@ from orchestrator.audit.middleware import AuditMiddleware
 from orchestrator.chain.outbox import routes as intents
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.common.clock import Clock, SystemClock
-from orchestrator.composition import (
-    WebhookConfig,
-    build_services,
-    load_webhook_config,
-    open_artifacts,
-    open_database,
-    open_signers,
-)
+from orchestrator.composition import build_services, open_artifacts, open_database, open_signers
 from orchestrator.database import Database
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
@@ -59,7 +52,6 @@ from orchestrator.tasks import routes as tasks
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
 from orchestrator.web.timeouts import TimeoutMiddleware
-from orchestrator.webhooks import routes as webhooks
 
 _own_router = APIRouter(route_class=AuthenticatedRoute)
 _ROUTERS = (
@@ -89,7 +81,6 @@ _ROUTERS = (
     withdrawals.router,
     events.router,
     metrics.router,
-    webhooks.router,
     identity.sessions,
     identity.users,
     comment_routes.router,
@@ -102,7 +93,6 @@ def create_app(
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
-    outlet: WebhookConfig | None = None,
     options: AppOptions = _DEFAULT_OPTIONS,
     contract_signers: ContractSigners | None = None,
 ) -> FastAPI:
@@ -113,12 +103,10 @@ def create_app(
         artifacts: Store for adapters, reports and specs.
         deployment: The contracts that nodes sign their messages for.
         clock: Source of the current time.
-        outlet: Webhook configuration; webhooks are disabled if None.
         options: Public URL, limits and single sign-on.
         contract_signers: Verifies ERC-1271 wallet signatures; only ECDSA is accepted if None.
     """
-    outlet = outlet or WebhookConfig()
-    services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
+    services = build_services(database, artifacts, deployment, clock, options, contract_signers)
     refusals = services[RefusalLog]
 
     @asynccontextmanager
@@ -160,7 +148,6 @@ def create_app_from_environment() -> FastAPI:
         open_artifacts(settings),
         deployment,
         SystemClock(),
-        load_webhook_config(settings),
         settings.app_options(),
         open_signers(settings, deployment),
     )

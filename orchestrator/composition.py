@@ -1,7 +1,5 @@
 """Composition root: builds the hub's services and their dependencies from the settings."""
 
-from dataclasses import dataclass, field
-
 from collegium.common.access.refusals import RefusalLog
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.folder import FolderArtifactStore
@@ -40,16 +38,6 @@ from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
-from orchestrator.webhooks.http import HttpReceivers
-from orchestrator.webhooks.service import WebhookKey, WebhookService
-
-
-@dataclass(frozen=True)
-class WebhookConfig:
-    """The HTTP sender and master key for webhooks. Webhooks are disabled if `key` is None."""
-
-    receivers: HttpReceivers = field(default_factory=lambda: HttpReceivers(development=False))
-    key: WebhookKey | None = None
 
 
 def build_services(
@@ -57,7 +45,6 @@ def build_services(
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
-    outlet: WebhookConfig,
     options: AppOptions,
     contract_signers: ContractSigners | None,
 ) -> Services:
@@ -68,7 +55,6 @@ def build_services(
         artifacts: Store for adapters, reports and specs.
         deployment: The consortium's contracts.
         clock: Source of the current time.
-        outlet: Webhook configuration.
         options: Public URL, limits and quotas.
         contract_signers: Verifies ERC-1271 wallet signatures, if available.
     """
@@ -113,7 +99,6 @@ def build_services(
         EvaluationService(database, clock),
         ValidationService(database, clock),
         IdempotencyService(database, clock),
-        WebhookService(database, outlet.receivers, outlet.key, clock),
     )
 
 
@@ -150,12 +135,4 @@ def open_artifacts(settings: Settings) -> ArtifactStore:
         settings.artifact_limit_bytes,
         quota_bytes=settings.artifact_quota_bytes or None,
         reserve_bytes=settings.artifact_reserve_bytes,
-    )
-
-
-def load_webhook_config(settings: Settings) -> WebhookConfig:
-    """Read the webhook key and create the HTTP sender. Raises `SettingsError` for an invalid key file."""
-    key = settings.webhook_key()
-    return WebhookConfig(
-        receivers=HttpReceivers(settings.development), key=None if key is None else WebhookKey(key)
     )

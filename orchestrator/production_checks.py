@@ -32,12 +32,10 @@ def _addresses(settings: Settings) -> Iterator[str]:
 
 
 def _secrets(settings: Settings) -> Iterator[str]:
-    files = {"webhook_key_file": settings.webhook_key_file}
-    if settings.oidc_issuer is not None:
-        files["oidc_client_secret_file"] = settings.oidc_client_secret_file
-    for name, file in files.items():
-        if file is not None and _is_weak(file):
-            yield f"{describe_setting(name)} must hold {_MIN_SECRET_LENGTH} random characters"
+    file = settings.oidc_client_secret_file
+    if settings.oidc_issuer is not None and file is not None and _is_weak(file):
+        name = describe_setting("oidc_client_secret_file")
+        yield f"{name} must hold {_MIN_SECRET_LENGTH} random characters"
     database = describe_setting("database_url")
     try:
         password = make_url(settings.database_url).password
@@ -59,7 +57,7 @@ def _is_weak(file: Path) -> bool:
 
 
 def _files(settings: Settings) -> Iterator[str]:
-    names = ("relayer_key_file", "oidc_client_secret_file", "webhook_key_file")
+    names = ("relayer_key_file", "oidc_client_secret_file")
     files = [(name, getattr(settings, name)) for name in names]
     if (folder := settings.token_folder).is_dir():
         files += [("token_folder", file) for file in sorted(folder.iterdir()) if file.is_file()]

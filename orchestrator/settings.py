@@ -32,7 +32,6 @@ from orchestrator.web.access.api_limits import Limits
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider
 
-_MIN_KEY_BYTES = 32
 _WEI_PER_GWEI = 10**9
 _READ_BY_ROOT = (
     "deployment_file",
@@ -57,7 +56,7 @@ class Settings(BaseSettings):
     )
 
     mode: Literal["production", "development"] = "production"
-    """`development` allows plain HTTP, weak secrets, and webhooks to local addresses."""
+    """`development` allows plain HTTP and weak secrets."""
     log_format: Literal["json", "lines"] = "json"
     """Log format: `json`, or `lines` for readable text."""
     database_url: str = "sqlite:///collegium.sqlite3"
@@ -106,8 +105,6 @@ class Settings(BaseSettings):
     """The worker's Flower home folder. If unset, this worker starts no round coordinators."""
     flower_follow_every_s: Annotated[int, Field(ge=1)] = 5
     """Interval at which the worker checks that a round coordinator is still running."""
-    webhook_key_file: Path | None = None
-    """Master key for webhook secrets: at least 32 random bytes. If unset, webhooks are disabled."""
     notify: NotifyUrls = ()
     """Apprise URLs that are told about pending decisions and stuck tasks. JSON if set in the environment."""
     notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
@@ -278,15 +275,6 @@ class Settings(BaseSettings):
         """Return `relayer_key_file`, or raise `SettingsError` if it is not set."""
         return _require_setting(self.relayer_key_file, "relayer_key_file")
 
-    def webhook_key(self) -> bytes | None:
-        """Read the webhook master key; None if webhooks are disabled. Raises `SettingsError`."""
-        if self.webhook_key_file is None:
-            return None
-        with _attribute_errors_to("webhook_key_file"):
-            if len(key := self.webhook_key_file.read_bytes().strip()) < _MIN_KEY_BYTES:
-                raise ValueError(f"fewer than {_MIN_KEY_BYTES} bytes; `openssl rand -hex 32` makes a key")
-        return key
-
 
 def load_settings() -> Settings:
     """Load the hub's settings from `hub.toml` and the environment.
@@ -310,6 +298,11 @@ def build_settings(written: dict[str, Any], file: Path | None) -> Settings:
         SettingsError: A value is invalid, or this process is root and another user controls a configured
             path.
     """
+    # Other unknown variables must be ignored, because they share the prefix.
+    if "COLLEGIUM_WEBHOOK_KEY_FILE" in os.environ:
+        raise SettingsError(
+            "COLLEGIUM_WEBHOOK_KEY_FILE: the hub has no webhooks; unset it, and follow /v1/events"
+        )
     overridden = {name for name in Settings.model_fields if f"COLLEGIUM_{name.upper()}" in os.environ}
     # TOML has no null, and an empty path would be the file's own folder.
     optional = {name for name, field in Settings.model_fields.items() if field.default is None}

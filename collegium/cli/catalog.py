@@ -36,7 +36,7 @@ CATALOG = {
     ),
     "node": CommandInfo(_OPERATORS, "Set up and run a network's node; list and admit nodes.", "node"),
     "hub": CommandInfo(_ADMINS, "Set up, check, run, back up and upgrade the hub.", "hub"),
-    "admin": CommandInfo(_ADMINS, "Manage enrolments, API tokens, sign-ins and webhooks.", "hub"),
+    "admin": CommandInfo(_ADMINS, "Manage enrolments, API tokens and sign-ins.", "hub"),
     "council": CommandInfo(_ADMINS, "Sign governance actions; fund tasks and settle payouts.", "council"),
     "task": CommandInfo(_ADMINS, "List, pause and cancel tasks; follow rounds; fetch artifacts.", "hub"),
     "models": CommandInfo(_ADMINS, "Download models and study reports; manage task templates.", "hub"),

@@ -15,7 +15,6 @@ from contracts.api.comparison import ComparisonResponse
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.api.drafts import TaskTemplateResponse
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
-from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecretResponse
 from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.api.models import ModelResponse
@@ -416,28 +415,6 @@ class Client(Session):
     def revoke_token(self, token: int | None = None) -> None:
         """Revoke the token with this ID, or by default the one that this client uses."""
         self.delete(f"/v1/tokens/{'current' if token is None else token}")
-
-    # Webhooks
-
-    def webhooks(self) -> Iterator[WebhookResponse]:
-        """List webhooks, ordered by ID."""
-        return self._list(WebhookResponse, "/v1/webhooks")
-
-    def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookSecretResponse:
-        """Register a URL to receive future events, optionally only those of certain ``kinds``."""
-        return self._post(WebhookSecretResponse, "/v1/webhooks", {"url": url, "kinds": list(kinds)})
-
-    def delete_webhook(self, webhook: int) -> None:
-        """Delete a webhook."""
-        self.delete(f"/v1/webhooks/{webhook}")
-
-    def deliveries(self, webhook: int) -> Iterator[DeliveryResponse]:
-        """List a webhook's deliveries, newest first."""
-        return self._list(DeliveryResponse, f"/v1/webhooks/{webhook}/deliveries")
-
-    def replay_delivery(self, webhook: int, delivery: int) -> DeliveryResponse:
-        """Send a webhook delivery again."""
-        return self._post(DeliveryResponse, f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay")
 
     # Sessions
 

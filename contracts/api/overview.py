@@ -25,7 +25,6 @@ ProblemKind = Literal[
     "maintenance",
     "stalled",
     "coordinator",
-    "webhook",
     "silent",
     "site",
     "certificate",
@@ -35,7 +34,7 @@ ProblemKind = Literal[
 class Alert(ResponseModel):
     """A pending decision or an operational problem.
 
-    `number` depends on `kind`: the id of the enrolment, withdrawal or webhook; the missing seats for
+    `number` depends on `kind`: the id of the enrolment or withdrawal; the missing seats for
     `approvals`; the missing signatures for `action`; the row for `audit`. `subject` is a name or a governance
     action's digest. `detail` is a site's problem code, an action's kind, or an English message. For
     `stalled`, it is the cause of the task's oldest obstacle, and `party` is whom the task waits for.

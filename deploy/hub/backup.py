@@ -214,7 +214,6 @@ def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, in
     """
     files = {
         "relayer": (settings.relayer_key_file, PRIVATE_MODE, True),
-        "webhooks": (settings.webhook_key_file, PRIVATE_MODE, True),
         "oidc-client-secret": (settings.oidc_client_secret_file, PRIVATE_MODE, True),
         "artifact-credentials": (settings.artifact_credentials_file, PRIVATE_MODE, True),
         "certificate.pem": (settings.certificate_file, PUBLIC_MODE, False),

@@ -122,7 +122,6 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
         config.open("rb").close()
         settings.app_options()
         settings.proxies()
-        settings.webhook_key()
         read_relayer_address(settings)
         problems = list(find_insecure_settings(settings))
         for folder in writable_folders(settings):

@@ -87,9 +87,7 @@ def make_folders(settings: Settings) -> None:
     if hub is not None and superlink is not None:
         # Setgid: files that the worker writes here get the SuperLink's group.
         make_folder(coordinator, 0o2750, replace(hub, gid=superlink.gid))
-    keys = (
-        file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
-    )
+    keys = () if settings.relayer_key_file is None else (settings.relayer_key_file.parent,)
     for folder in (*writable_folders(settings), settings.token_folder, *keys):
         if hub is None or folder != coordinator:
             make_folder(folder, 0o700, hub)

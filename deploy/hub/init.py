@@ -180,9 +180,7 @@ def _require_usable(settings: Settings, config: Path, *, is_new: bool) -> None:
         raise bad_input("rpc_url must begin with https:// or http://", "bad_settings")
     if not settings.database_url.startswith(("sqlite:///", "postgresql")):
         raise bad_input("database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings")
-    if is_new and (
-        problems := find_insecure_settings(settings.model_copy(update={"webhook_key_file": None}))
-    ):
+    if is_new and (problems := find_insecure_settings(settings)):
         raise bad_input("; ".join(problems), "weak_settings")
     if is_new and not steps.has_own_ca(settings, config):
         if settings.certificate_file == config.parent / CERTIFICATE_FILE:

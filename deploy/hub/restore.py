@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from itertools import chain as joined
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from pyrage.x25519 import Identity
 from sqlalchemy import delete, select
@@ -62,7 +61,6 @@ from orchestrator.identity.tables import (
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings, build_settings
-from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 
 
@@ -71,7 +69,7 @@ def restore(
 ) -> steps.Progress:
     """Replace a stopped hub's database with a backup, restore artifacts and keys, and index the chain.
 
-    Revokes all API tokens, sessions, passkeys, open invites and webhooks, and writes new admin and auditor
+    Revokes all API tokens, sessions, passkeys and open invites, and writes new admin and auditor
     tokens. Lost audit log rows are recorded as a gap. This is a generator: the work happens as it is
     iterated. If it is interrupted, the hub refuses to start until the restore is repeated.
 
@@ -208,13 +206,11 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     with closing(open_database(settings)) as database, database.write() as unit:
         query = select(UserRecord).filter_by(sign_in_method="passkey").order_by(UserRecord.id)
         users = [f"{user.name} ({user.role})" for user in unit.scalars(query)]
-        # Only the host: the path of a webhook's URL often holds the receiver's secret.
-        receivers = [str(urlsplit(url).hostname) for url in unit.scalars(select(Subscription.url))]
         # The challenge key goes too: the record of which signed challenges were used is lost.
-        for table in (SessionRecord, TokenRecord, PasskeyRecord, Subscription, ChallengeKeyRow):
+        for table in (SessionRecord, TokenRecord, PasskeyRecord, ChallengeKeyRow):
             unit.execute(delete(table))
         unit.execute(delete(InviteRecord).where(InviteRecord.enrolment.is_(None)))
-    report = ["all tokens, sessions, sign-in links, passkeys, open invites and webhooks are revoked"]
+    report = ["all tokens, sessions, sign-in links, passkeys and open invites are revoked"]
     if users:
         report += [
             f"these users need a new passkey, unless they have left since the backup: {', '.join(users)}",
@@ -223,8 +219,6 @@ def _revoke_credentials(settings: Settings) -> list[str]:
         ]
     if settings.oidc_issuer is not None:
         report.append("single sign-on works immediately: check that oidc_roles in hub.toml is still right")
-    if receivers:
-        report.append(f"recreate the webhooks that you still need; their hosts were: {', '.join(receivers)}")
     return report
 
 

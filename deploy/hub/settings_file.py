@@ -50,7 +50,6 @@ def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, ob
         "flower_home": state / "flower",
         "deployment_file": "deployment.json",
         "relayer_key_file": "keys/relayer",
-        "webhook_key_file": "keys/webhooks",
         "superlink_certificate_file": "tls/superlink.pem",
         "trusted_proxies": overrides.get("host", "127.0.0.1"),
     }

@@ -1,7 +1,6 @@
 """Idempotent setup steps of ``init``, ``restore`` and ``upgrade``. Each writes its files atomically."""
 
 import grp
-import secrets
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -69,15 +68,12 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
 
 
 def ensure_keys(settings: Settings) -> Progress:
-    """Create the missing folders, relayer key and webhook key, and yield a description of each new key."""
+    """Create the missing folders and relayer key, and yield a description of a new key."""
     make_folders(settings)
     with acting_as(find_service_user(settings)):
         if not settings.relayer_key().exists():
             install_file(settings.relayer_key(), f"{new_private_key()}\n".encode(), PRIVATE_MODE)
             yield f"the relayer key for {chain.read_relayer_address(settings)}: {settings.relayer_key()}"
-        if settings.webhook_key_file is not None and not settings.webhook_key_file.exists():
-            install_file(settings.webhook_key_file, f"{secrets.token_hex(32)}\n".encode(), PRIVATE_MODE)
-            yield f"the webhook key: {settings.webhook_key_file}"
 
 
 def has_own_ca(settings: Settings, config: Path) -> bool:

@@ -97,11 +97,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A round was aborted
-      - alert: CollegiumWebhooksDead
-        expr: delta(collegium_webhook_deliveries{status="dead"}[1h]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: A webhook delivery failed after all retries
       - alert: CollegiumServerErrors
         expr: sum(rate(collegium_http_requests_total{status="5xx"}[5m])) / sum(rate(collegium_http_requests_total[5m])) > 0.01
         for: 5m

@@ -279,7 +279,7 @@ def report_withdrawal(
 
 @policy.post("/v1/hub-token")
 def create_hub_token(node: NodeDep) -> HubToken:
-    """Sign in to the hub as the network's operator, to create read-only tokens and webhooks there."""
+    """Sign in to the hub as the network's operator, to create read-only tokens there."""
     return HubToken(url=node.config.hub_url, secret=request_token(node.config))
 
 

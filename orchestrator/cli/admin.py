@@ -1,13 +1,13 @@
-"""`collegium admin`: enrolments, API tokens, dashboard sign-ins and webhooks.
+"""`collegium admin`: enrolments, API tokens and dashboard sign-ins.
 
-The secrets of invites, tokens and webhooks are written to private files and never printed.
+The secrets of invites and tokens are written to private files and never printed.
 """
 
 from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
-from itertools import islice, zip_longest
+from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import urljoin
@@ -19,7 +19,6 @@ from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, join_results, list_result
 from collegium.common.system.files import atomic_writer
 from contracts.api.enrolment import EnrolmentResponse, InviteResponse
-from contracts.api.events import DeliveryResponse, WebhookSecretResponse
 from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
 from contracts.protocol.invite import Invite
 from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, load_local_settings, open_hub
@@ -27,17 +26,15 @@ from orchestrator.cli.inputs import read_deployment_file, read_file, translate_f
 from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
 from orchestrator.cli.waiting import Wait, action_result
 
-app = CommandGroup(help="Manage enrolments, API tokens, sign-ins and webhooks.")
+app = CommandGroup(help="Manage enrolments, API tokens and sign-ins.")
 enrolment_app = app.add_group("enrolment", "Invite networks and review their enrolments.")
 sessions_app = app.add_group("sessions", "List and end dashboard sessions.")
 tokens_app = app.add_group("tokens", "Create, list, rotate and revoke API tokens.")
-webhooks_app = app.add_group("webhooks", "Manage webhooks and inspect their deliveries.")
 
 
 EnrolmentArgument = Annotated[int, typer.Argument(min=1, help="The enrolment ID.")]
 OutOption = Annotated[Path, typer.Option("--out", help="File to write the secret to.")]
 TokenOption = Annotated[int, typer.Option("--token", min=1, help="The token ID, as `list` shows it.")]
-WebhookOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook ID.")]
 
 
 @enrolment_app.result_command("invite")
@@ -217,7 +214,7 @@ def revoke_token(number: TokenOption, api: Hub) -> CommandResult:
 
 
 def _write_secret(
-    create_secret: Callable[[], TokenSecretResponse | WebhookSecretResponse | InviteResponse],
+    create_secret: Callable[[], TokenSecretResponse | InviteResponse],
     out: Path,
     format_secret: Callable[[str], str] = str,
 ) -> dict[str, Any]:
@@ -258,70 +255,6 @@ def _format_token(token: TokenResponse) -> str:
     scope = f", only {', '.join(token.operations)}" if token.operations else ""
     rights = f"{token.role}{node}{scope}"
     return f"{token.token}  {token.name}: {rights}, expires {expires}, issued by {token.issued_by}"
-
-
-@webhooks_app.result_command("create")
-def create_webhook(
-    receiver: Annotated[
-        str, typer.Option("--webhook-url", help="Public HTTPS URL that receives the events.")
-    ],
-    secret_file: Annotated[
-        Path, typer.Option(help="New file for the signing secret, which is issued only once.")
-    ],
-    api: Hub,
-    kind: Annotated[
-        list[str] | None,
-        typer.Option(help="Event kind to deliver, or a pattern such as round.*. Repeatable."),
-    ] = None,
-) -> CommandResult:
-    """Create a webhook that receives future events. Needs an admin or operator token."""
-    if secret_file.exists():
-        raise bad_input(f"{secret_file} already exists; choose a new file for the secret", "file_exists")
-    data = _write_secret(lambda: api.create_webhook(receiver, kind or ()), secret_file)
-    return CommandResult(data, f"created webhook {data['id']}; its secret is in {secret_file}")
-
-
-@webhooks_app.result_command("list")
-def list_webhooks(api: Hub) -> CommandResult:
-    """List the webhooks. Needs an admin or operator token."""
-    return list_result(
-        api.webhooks(),
-        lambda each: f"webhook {each.id}  {each.url}  {' '.join(each.kinds) or 'all events'}",
-        "no webhooks found",
-    )
-
-
-@webhooks_app.result_command("delete")
-def delete_webhook(number: WebhookOption, api: Hub) -> CommandResult:
-    """Delete a webhook. Needs an admin or operator token."""
-    api.delete_webhook(number)
-    return CommandResult({"webhook": number}, f"deleted webhook {number}")
-
-
-@webhooks_app.result_command("deliveries")
-def deliveries(
-    number: WebhookOption,
-    api: Hub,
-    limit: Annotated[int, typer.Option(min=1, help="Maximum number to list.")] = 50,
-) -> CommandResult:
-    """List a webhook's most recent deliveries. Needs an admin or operator token."""
-    return list_result(islice(api.deliveries(number), limit), _format_delivery, "no deliveries found")
-
-
-@webhooks_app.result_command("replay")
-def replay(
-    number: WebhookOption,
-    delivery: Annotated[int, typer.Option(min=1, help="The delivery ID.")],
-    api: Hub,
-) -> CommandResult:
-    """Send a delivery again with the same message ID. Needs an admin or operator token."""
-    replayed = api.replay_delivery(number, delivery)
-    return CommandResult(replayed.model_dump(mode="json"), f"delivery {delivery} will be retried")
-
-
-def _format_delivery(each: DeliveryResponse) -> str:
-    line = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
-    return line if each.error is None else f"{line}: {each.error}"
 
 
 @app.result_command("dashboard-link")

@@ -17,12 +17,6 @@ class DigestMismatchError(UnprocessableError):
     code = "digest_mismatch"
 
 
-class WebhookRefusedError(UnprocessableError):
-    """The webhook's URL is not allowed."""
-
-    code = "webhook_refused"
-
-
 class ProposalDeletedError(ApiError):
     """A proposal was not accepted, and its file was deleted after the appeal period."""
 
@@ -47,7 +41,3 @@ class ChunkLengthError(UnprocessableError):
     """The request body's length does not match its `Content-Range`."""
 
     code = "wrong_chunk_length"
-
-
-class WebhookDeliveryError(Exception):
-    """A webhook's receiver did not respond."""

@@ -1,1 +1,1 @@
-"""The hub's event stream: numbered events for the dashboard, API clients and webhooks."""
+"""The hub's event stream: numbered events for the dashboard and API clients."""

@@ -1,6 +1,6 @@
 """Database queries for the event stream."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 from sqlalchemy import delete, func, or_, select
 
@@ -15,7 +15,7 @@ class StreamRepository(Repository):
     """Appends and reads events."""
 
     def append(self, announcement: Announcement, now_unix_s: int) -> None:
-        """Store an event in the hub's event stream, which API clients and webhooks follow."""
+        """Store an event in the hub's event stream, which the dashboard and API clients follow."""
         self._session.add(
             StreamRow(created_unix_s=now_unix_s, **vars(announcement) | {"facts": dict(announcement.facts)})
         )
@@ -58,16 +58,10 @@ class StreamRepository(Repository):
         """Return the id of the newest event, or 0 if there is none."""
         return self._session.scalar(select(func.max(StreamRow.id))) or 0
 
-    def remove_before(self, unix_s: int, needed: Iterable[int | None]) -> None:
-        """Delete events older than `unix_s`, except the newest event and those that are still needed.
-
-        Args:
-            unix_s: The cutoff time.
-            needed: Event ids. The lowest one and all later events are kept; None values are ignored.
-        """
-        first = min(number for number in (self.last_id(), *needed) if number is not None)
+    def remove_before(self, unix_s: int) -> None:
+        """Delete events older than `unix_s`, except the newest, whose id must not be used again."""
         self._session.execute(
-            delete(StreamRow).where(StreamRow.created_unix_s < unix_s, StreamRow.id < first)
+            delete(StreamRow).where(StreamRow.created_unix_s < unix_s, StreamRow.id < self.last_id())
         )
 
 

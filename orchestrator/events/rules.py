@@ -43,12 +43,9 @@ def is_visible(event: Announcement, reader: Principal) -> bool:
     An operator sees the events about its own network, and the progress of tasks and rounds. A new family of
     events is hidden until it is added to ``PUBLIC_PREFIXES``.
     """
-    return reader.role in UNRESTRICTED_ROLES or is_visible_to_network(event, reader.node)
-
-
-def is_visible_to_network(event: Announcement, node: str | None) -> bool:
-    """Return whether an event is public, or about the network with this node address."""
-    return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == node
+    if reader.role in UNRESTRICTED_ROLES:
+        return True
+    return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == reader.node
 
 
 _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
@@ -94,7 +91,7 @@ _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
 
 
 def translate_chain_event(event: events.Event) -> Iterator[Announcement]:
-    """Convert one contract event into the events of the hub's stream and webhooks.
+    """Convert one contract event into the events of the hub's stream.
 
     Usually yields one. A round's settlement also yields one per fault, and a skipped relay call yields none.
     """

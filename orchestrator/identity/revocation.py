@@ -1,10 +1,10 @@
-"""Validity and revocation of the hub's tokens, sessions, sign-in links, passkeys, invites and webhooks."""
+"""Validity and revocation of the hub's tokens, sessions, sign-in links, passkeys and invites."""
 
 from collections.abc import Collection, Iterable
 
-from sqlalchemy import Table, delete, select
+from sqlalchemy import delete, select
 
-from collegium.common.access.credentials import TOKEN_KIND, TOKENS_TABLE, Lineage
+from collegium.common.access.credentials import TOKEN_KIND, Lineage
 from collegium.common.web.errors import NotAllowedError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
@@ -151,22 +151,15 @@ def revoke_node(unit: UnitOfWork, node: str) -> None:
     for user in unit.scalars(select(UserRecord).filter_by(node=node)).all():
         LINEAGE.revoke_derived(unit, user)
     # An operator creates tokens of its own node only, and a token's sessions are deleted with it.
-    for table in _list_node_credential_tables():
-        unit.execute(delete(table).filter_by(node=node))
+    unit.execute(delete(TokenRecord).filter_by(node=node))
 
 
 def revoke_replaced_signers(unit: UnitOfWork, node: str, signer: str) -> None:
-    """Revoke the tokens and webhooks of a node's earlier signing keys, so that reusing a key revives none.
+    """Revoke the tokens of a node's earlier signing keys, so that reusing a key revives none.
 
     Args:
         unit: Write transaction.
         node: Node address.
         signer: The node's current signing key.
     """
-    for table in _list_node_credential_tables():
-        unit.execute(delete(table).filter_by(node=node).where(table.c.signer != signer))
-
-
-def _list_node_credential_tables() -> list[Table]:
-    # By name, because the webhooks package imports this module.
-    return [all_tables().tables[name] for name in (TOKENS_TABLE, "webhooks")]
+    unit.execute(delete(TokenRecord).filter_by(node=node).where(TokenRecord.signer != signer))

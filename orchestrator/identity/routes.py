@@ -68,7 +68,7 @@ def rotate_token(token: TokenInPath, services: ServicesDep, caller: Caller) -> T
 
 @tokens.delete("/{token}", status_code=HTTPStatus.NO_CONTENT)
 def revoke_token(token: TokenInPath, services: ServicesDep, caller: Caller) -> None:
-    """Revoke a token and every credential derived from it: tokens, sessions, passkeys, invites, webhooks."""
+    """Revoke a token and every credential derived from it: tokens, sessions, passkeys, invites."""
     services[TokenService].revoke(caller, token)
 
 

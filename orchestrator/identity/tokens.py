@@ -324,7 +324,10 @@ def _require_within(
     if caller.role == "admin" and caller.operations is None:
         # An unrestricted admin may also grant operator permissions that admins lack.
         return
-    wanted = permissions.list_operations(role) if operations is None else frozenset(operations)
+    wanted = permissions.list_operations(role)
+    if operations is not None:
+        # A stored scope may name operations that a later release has removed.
+        wanted = wanted.intersection(operations)
     owned = permissions.list_operations(caller.role) if caller.operations is None else caller.operations
     if more := wanted - owned:
         raise NotAllowedError(f"the token would have permissions that yours lacks: {', '.join(sorted(more))}")

@@ -16,7 +16,6 @@ from prometheus_client.registry import Collector
 
 from collegium.common.notifications.metrics import WaitCollector
 from collegium.common.web.errors import ApiError
-from contracts.api.events import DeliveryStatus
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.phase import Phase
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage
@@ -33,7 +32,6 @@ from orchestrator.reports.notices import list_task_news
 from orchestrator.rounds.aggregates import list_forgery_alerts
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
-from orchestrator.webhooks.tables import Delivery
 
 _LATENCY_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _USAGE_AGE_S = 60
@@ -137,8 +135,6 @@ def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     yield _labelled(
         "collegium_gas_used", "Gas of settled transactions.", "kind", unit[OutboxRepository].gas_by_kind()
     )
-    deliveries = {str(status): unit.count(Delivery, Delivery.status == status) for status in DeliveryStatus}
-    yield _labelled("collegium_webhook_deliveries", "Deliveries of webhooks by status.", "status", deliveries)
     yield from _endpoint_metrics(load_endpoint_health(unit))
     warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(load_alerts(unit), 1)
     yield _labelled("collegium_warning", "Whether /readyz warns of a subject.", "subject", warned)

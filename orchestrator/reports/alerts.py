@@ -5,7 +5,6 @@ from typing import Any, get_args
 
 from sqlalchemy import BigInteger, Select, Text, cast, func, literal, null, select, union_all
 
-from contracts.api.events import DeliveryStatus
 from contracts.api.nodes import NetworkStatusResponse
 from contracts.api.overview import Alert, OverviewResponse, ProblemKind
 from contracts.protocol.terms import DAY_S
@@ -25,7 +24,6 @@ from orchestrator.rounds.tables import Comment
 from orchestrator.tasks.tables import TaskReport
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal
-from orchestrator.webhooks.tables import Delivery, Subscription
 
 SILENT_CHAIN_S = 120
 SILENT_NETWORK_S = 20 * 60
@@ -36,7 +34,6 @@ _PROBLEM_KINDS = get_args(ProblemKind)
 _REQUIRED_PERMISSIONS = {
     "enrolment": "list_enrolments",
     "withdrawal": "list_withdrawals",
-    "webhook": "list_webhooks",
     "audit": "get_audit_state",
 }
 _OPERATOR_KINDS = ("approval_requested", "own_fine", "own_certificate")
@@ -162,11 +159,8 @@ def _load_stored(consortium: Consortium, reader: Principal) -> tuple[list[Alert]
 
     Needs a single query.
     """
-    runs, deliveries = FlowerRunRecord, Delivery
+    runs = FlowerRunRecord
     newest_runs = select(func.max(runs.id)).where(runs.task.in_(consortium.open_rounds)).group_by(runs.task)
-    newest_tried = (
-        select(func.max(deliveries.id)).where(deliveries.attempts > 0).group_by(deliveries.subscription)
-    )
     network = EnrolmentRecord.statement["network"].as_string()
     query = union_all(
         _row(
@@ -189,12 +183,6 @@ def _load_stored(consortium: Consortium, reader: Principal) -> tuple[list[Alert]
             detail=runs.error,
             since_unix_s=runs.changed_unix_s,
         ).where(runs.id.in_(newest_runs), runs.status.in_(("failed", "lost"))),
-        _row("webhook", number=deliveries.subscription, detail=deliveries.error).where(
-            deliveries.id.in_(newest_tried),
-            deliveries.subscription.in_(select(Subscription.id).filter_by(node=reader.node)),
-            deliveries.status != DeliveryStatus.DELIVERED,
-            deliveries.error.is_not(None),
-        ),
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
         _row("maintenance", subject=AlertRecord.subject, detail=AlertRecord.message),

@@ -79,7 +79,7 @@ def list_forgery_alerts(unit: UnitOfWork, now_unix_s: int) -> list[Alert]:
 
 
 def announce_forged_rounds(database: Database, clock: Clock) -> None:
-    """Emit one `round.forged` event for each forged round, which also reaches the webhooks."""
+    """Emit one `round.forged` event for each forged round."""
     with database.read() as unit:
         if all(record.is_announced for _, record in unit[AggregateRepository].mismatches):
             return

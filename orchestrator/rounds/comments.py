@@ -63,7 +63,7 @@ class CommentService:
                     "the network has approved the task; `collegium node revoke` takes that back"
                 )
             if unit.get(Comment, (*subject, kind)) is None:
-                # Events also reach webhooks, so they never include the comment's text.
+                # Events reach more readers than comments do, so they never include the comment's text.
                 event = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
                 unit[StreamRepository].append(event, now_unix_s)
             comment = unit.merge(Comment(*subject, kind, request.reason, caller.name[:100], now_unix_s))

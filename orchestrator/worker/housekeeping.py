@@ -3,7 +3,7 @@
 The audit log, the projection and the outbox are kept forever.
 """
 
-from sqlalchemy import delete, func, select
+from sqlalchemy import delete
 
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
@@ -14,7 +14,6 @@ from orchestrator.governance.council.tables import ActionRecord
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import SessionRecord, TokenRecord
 from orchestrator.rounds.flower.tables import FlowerRunRecord
-from orchestrator.webhooks.tables import Delivery, Subscription
 
 EVENT_RETENTION_S = 90 * DAY_S
 """How long events are kept; a client can resume the event stream within this time."""
@@ -25,14 +24,12 @@ INVITE_RETENTION_S = 30 * DAY_S
 def delete_expired_rows(database: Database, clock: Clock) -> None:
     """Delete old events, runs, governance actions, invites, tokens, sessions and usage counters.
 
-    Runs in one transaction. Events that a webhook still needs are kept.
+    Runs in one transaction.
     """
     now_unix_s = clock.now_unix_s()
     oldest_unix_s = now_unix_s - EVENT_RETENTION_S
     with database.write() as unit:
-        of_webhooks = (Delivery.event, Subscription.after_event)
-        needed = [unit.scalar(select(func.min(event))) for event in of_webhooks]
-        unit[StreamRepository].remove_before(oldest_unix_s, needed)
+        unit[StreamRepository].remove_before(oldest_unix_s)
         unit.execute(delete(FlowerRunRecord).where(FlowerRunRecord.changed_unix_s < oldest_unix_s))
         unit.execute(delete(ActionRecord).where(ActionRecord.expiry_unix_s < oldest_unix_s))
         ended_long_ago = InviteRecord.expires_unix_s < now_unix_s - INVITE_RETENTION_S

@@ -26,7 +26,7 @@ from orchestrator.chain.ports import ChainError
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.service import RpcHealthCheck
 from orchestrator.common.clock import SystemClock
-from orchestrator.composition import load_webhook_config, open_artifacts, open_database
+from orchestrator.composition import open_artifacts, open_database
 from orchestrator.database.lease import LeasedDatabase, LeaseLostError, WorkerLease
 from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
@@ -36,7 +36,6 @@ from orchestrator.rounds.aggregates import announce_forged_rounds
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerRuns
 from orchestrator.settings import Settings
-from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.worker.absentees import AbsenteeTracker
 from orchestrator.worker.housekeeping import delete_expired_rows
 from orchestrator.worker.idle import IdleSchedule
@@ -69,7 +68,6 @@ class Worker:
         coordinators: Starts and monitors round coordinators.
         poll_s: Interval between iterations.
         metrics: The worker's Prometheus metrics.
-        webhooks: Delivers events to webhook receivers.
         lease: Ensures that only one of several workers is active.
         rpc_health: Checks the RPC endpoints.
         retention: Deletes expired proposals and unreferenced artifacts.
@@ -89,7 +87,6 @@ class Worker:
     coordinators: CoordinatorRuns | None
     poll_s: float
     metrics: WorkerMetrics
-    webhooks: WebhookDeliveries | None = None
     lease: WorkerLease | None = None
     rpc_health: RpcHealthCheck | None = None
     retention: RetentionService | None = None
@@ -134,8 +131,6 @@ class Worker:
             stop.wait(backoff_delay_s(failures, 2 * self.poll_s, _MAX_BACKOFF_S) if failures else interval_s)
         if self.coordinators is not None:
             self.coordinators.close()
-        if self.webhooks is not None:
-            self.webhooks.close()
         if self.notifications is not None:
             self.notifications.close()
         if self.lease is not None:
@@ -146,7 +141,7 @@ class Worker:
         """Run one iteration of the hub's background work, unless another worker is the active one.
 
         An iteration indexes the chain, queues and sends the contract calls that are due, starts round
-        coordinators, updates the tasks' waits and sends webhooks and notifications. Periodically it also
+        coordinators, updates the tasks' waits and sends notifications. Periodically it also
         checks the RPC endpoints and the audit log, and deletes expired rows and artifacts.
 
         Returns:
@@ -198,8 +193,6 @@ class Worker:
     def _report(self) -> None:
         if self.waits is not None:
             self.waits.run_once(self.reconciler.seats)
-        if self.webhooks is not None:
-            self.webhooks.run_once()
         if self.notifications is not None:
             self.notifications.run_once()
 
@@ -243,8 +236,6 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
     else:
         runs = lease.with_check(flower, "submit")
         coordinators = CoordinatorRuns(database, runs, clock, settings.flower_follow_every_s)
-    outlet = load_webhook_config(settings)
-    receivers = lease.with_check(outlet.receivers, "post")
     artifacts, retention_s = open_artifacts(settings), settings.artifact_retention_days * DAY_S
     stuck_after_s = 60 * settings.notify_after_minutes
     return Worker(
@@ -270,7 +261,6 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         coordinators=coordinators,
         poll_s=settings.poll_s,
         metrics=WorkerMetrics(plain_database, reader),
-        webhooks=WebhookDeliveries(database, receivers, outlet.key, clock) if outlet.key else None,
         lease=lease,
         rpc_health=RpcHealthCheck(database, clock, endpoints, deployment, settings.confirmations),
         retention=RetentionService(database, artifacts, clock, retention_s),

@@ -16,7 +16,6 @@ from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.chain.signers import RpcContractSigners
-from orchestrator.composition import WebhookConfig
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.worker.indexer import Indexer
@@ -41,7 +40,7 @@ class Hub:
             AppOptions(public_url, NO_LIMITS, rpc_urls=(world.anvil.rpc_url,)),
             OutboxRules(confirmations=50),
         )
-        self.app = create_app(database, store, deployment, clock, WebhookConfig(), options, signers)
+        self.app = create_app(database, store, deployment, clock, options, signers)
         self.client = TestClient(self.app)
         self.tokens = {role: TokenService(database, clock).issue(role, role) for role in ("admin", "auditor")}
         self.worker = Worker(

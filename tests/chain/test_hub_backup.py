@@ -22,7 +22,6 @@ from orchestrator.composition import open_artifacts, open_database
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker, build_worker
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
@@ -156,16 +155,14 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
         with worker.outbox.database.write() as unit:
             require_not_dismissed(unit, node)
             unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
-            unit.add(Subscription("https://receiver.test/secret-path", [], b"salt", 0, 0))
     hub.run(*BACKUP, "--out", backup)
     world.execute_action(Dismiss(node=node))
 
     report = str(hub.run(*restoring(tmp_path), backup, "--replace"))
-    assert all(each in report for each in ("Ada", "dashboard-link", "receiver.test"))
-    assert "secret-path" not in report
+    assert all(each in report for each in ("Ada", "dashboard-link"))
     # No worker has run since the restore.
     with closing(open_database(hub.settings)) as database, database.read() as unit:
-        assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
+        assert [unit.count(table) for table in (PasskeyRecord, SessionRecord)] == [0, 0]
         with pytest.raises(NotAllowedError):
             require_not_dismissed(unit, node)
     hub.run("admin", "dashboard-link", "--user", "Ada")

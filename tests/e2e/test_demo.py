@@ -115,7 +115,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert report["money"] is None
     assert Deployment.parse(RunLayout(tmp_path / "run").deployment.read_bytes()).treasury is None
     assert rounds[0]["faults"] == {}
-    assert {key.name for key in RunLayout(tmp_path / "run").keys.iterdir()} == {"relayer", "webhooks"}
+    assert {key.name for key in RunLayout(tmp_path / "run").keys.iterdir()} == {"relayer"}
 
     # The processes that hold the nodes' keys signed what the nodes sent.
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("node-*.log")]

@@ -8,9 +8,11 @@ from unittest.mock import patch
 
 import pytest
 
+from collegium.common.system.settings_file import InvalidSettingsError
+from contracts.versions import HUB_SETTINGS
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.builtin_chain.service import ensure_chain_runs
-from orchestrator.settings import load_settings
+from orchestrator.settings import SettingsError, build_settings, load_settings
 from tests.formats import saved_states
 from tests.formats.schemas import STATES
 from tests.integration.collegium.common.machine.test_backup import run
@@ -52,6 +54,21 @@ def test_hospital(release: str, tmp_path: Path) -> None:
     run("hospital", "upgrade", "--config", home)
     assert saved_states.read_hospital_facts(home) == facts
     run("hospital", "egress", "verify", home / "state")
+
+
+def test_a_removed_setting_is_refused_by_name(tmp_path: Path) -> None:
+    file = load("0.2.0", "hub", tmp_path)[0] / "hub.toml"
+    set_settings(file, schema=HUB_SETTINGS.tag)
+    with (
+        patch.dict(os.environ, COLLEGIUM_CONFIG=str(file)),
+        pytest.raises(InvalidSettingsError, match="webhook_key_file"),
+    ):
+        load_settings()
+    with (
+        patch.dict(os.environ, COLLEGIUM_WEBHOOK_KEY_FILE="key"),
+        pytest.raises(SettingsError, match="WEBHOOK_KEY_FILE"),
+    ):
+        build_settings({}, None)
 
 
 @pytest.mark.parametrize("role", ["hub", "node", "hospital"])

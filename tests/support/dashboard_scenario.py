@@ -34,7 +34,6 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAttestation, RelayProposal
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.models.service import EvaluationService
@@ -432,7 +431,7 @@ def signed_in_client(scenario: Scenario, app: FastAPI, role: Role, node: str | N
     return client
 
 
-def create_test_app(scenario: Scenario, webhooks: WebhookConfig | None = None, **options: Any) -> FastAPI:
+def create_test_app(scenario: Scenario, **options: Any) -> FastAPI:
     """Create the hub's real application on the scenario's database."""
     chosen = AppOptions(**{"limits": Limits(requests=None), **options})
-    return create_app(scenario.database, scenario.artifacts, DEPLOYMENT, scenario, webhooks, chosen)
+    return create_app(scenario.database, scenario.artifacts, DEPLOYMENT, scenario, chosen)

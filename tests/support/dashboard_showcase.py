@@ -93,8 +93,6 @@ PAGES = (
     ShowcasePage("user-new", "/settings/users/new"),
     ShowcasePage("tokens", "/settings/tokens"),
     ShowcasePage("token-new", "/settings/tokens/new"),
-    ShowcasePage("webhooks", "/settings/webhooks"),
-    ShowcasePage("webhook-new", "/settings/webhooks/new"),
     ShowcasePage("account", "/account"),
     ShowcasePage("operator", "/", "operator"),
     ShowcasePage("operator-network", f"/networks/{BIRS}", "operator"),

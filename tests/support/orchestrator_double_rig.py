@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,6 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError, OutboxRules, TransactionLane
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.rules import SignatureClaim
-from orchestrator.composition import WebhookConfig
 from orchestrator.database import Database
 from orchestrator.database.lease import LeasedDatabase, WorkerLease
 from orchestrator.identity.tokens import TokenService
@@ -28,7 +27,6 @@ from orchestrator.options import AppOptions
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
 from orchestrator.web.access.api_limits import Limits
-from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
@@ -129,10 +127,8 @@ class Rig:
         folder: Path,
         database_url: str | None = None,
         prepare: Callable[[FastAPI], None] = lambda _: None,
-        webhooks: WebhookConfig | None = None,
         options: AppOptions = _NO_LIMITS,
     ) -> None:
-        self.webhooks = webhooks or WebhookConfig()
         self.database_url = database_url or new_database(folder)
         self.clock = ClockDouble()
         self.chain = ChainDouble()
@@ -146,7 +142,6 @@ class Rig:
             self.artifacts,
             DEPLOYMENT,
             self.clock,
-            self.webhooks,
             options,
             self.signers,
         )
@@ -199,14 +194,13 @@ class Rig:
 
     def new_worker(self, lane: TransactionLane | None = None) -> Worker:
         """Return a newly started worker that uses no lease."""
-        return self._worker(self.database, lane or self.lane, self.flower, None, self.webhooks)
+        return self._worker(self.database, lane or self.lane, self.flower, None)
 
     def new_worker_among_others(self, name: str) -> Worker:
         """Return a newly started worker that acts only while it holds the lease."""
         lease = WorkerLease(self.database, self.clock, name, LEASE_S)
         database, lane = LeasedDatabase(self.database, lease), lease.with_check(self.lane, "broadcast")
-        webhooks = replace(self.webhooks, receivers=lease.with_check(self.webhooks.receivers, "post"))
-        return self._worker(database, lane, lease.with_check(self.flower, "submit"), lease, webhooks)
+        return self._worker(database, lane, lease.with_check(self.flower, "submit"), lease)
 
     def _worker(
         self,
@@ -214,7 +208,6 @@ class Rig:
         lane: TransactionLane,
         flower: FlowerRuns,
         lease: WorkerLease | None,
-        webhooks: WebhookConfig,
     ) -> Worker:
         return Worker(
             lease=lease,
@@ -227,8 +220,6 @@ class Rig:
             anchoring=self.anchoring,
             poll_s=0.01,
             metrics=WorkerMetrics(self.database, self.chain),
-            webhooks=webhooks.key
-            and WebhookDeliveries(database, webhooks.receivers, webhooks.key, self.clock),
             artifacts=self.artifacts,
         )
 
@@ -236,8 +227,6 @@ class Rig:
         """Close the database and stop the threads."""
         assert self.worker.coordinators is not None
         self.worker.coordinators.close()
-        if self.worker.webhooks is not None:
-            self.worker.webhooks.close()
         self._open.close()
         self.database.close()
 

@@ -16,7 +16,7 @@ from collegium.common.database.base import Record, RowNumber
 from collegium.common.web.errors import UnauthenticatedError
 from collegium.common.web.tokens import generate_secret, hash_secret
 
-TOKENS_TABLE, TOKEN_KIND = "api_tokens", "token"
+_TOKENS_TABLE, TOKEN_KIND = "api_tokens", "token"
 UNIQUE_IDS = {"sqlite_autoincrement": True}
 """Options of an issuer's table. Ids are never reused, because ``issuers`` refers to them."""
 
@@ -54,7 +54,7 @@ class ApiToken(Credential):
     """A bearer token of the hub, a node or a hospital. Each API adds the columns for its permissions."""
 
     __abstract__ = True
-    __tablename__ = TOKENS_TABLE
+    __tablename__ = _TOKENS_TABLE
     __table_args__ = UNIQUE_IDS
 
     @classmethod
@@ -141,7 +141,7 @@ class Lineage:
                         cast(table.c.issuers, Text).contains(pattern), table.c.id.not_in(kept)
                     )
                     deleted = unit.scalars(rows.returning(table.c.id)).all()
-                    if table.name == TOKENS_TABLE:
+                    if table.name == _TOKENS_TABLE:
                         # Rotation gives a token issuers that its earlier descendants do not list.
                         pending += (f"{TOKEN_KIND}:{each}" for each in deleted)
         # The issuer may have loaded some of the deleted rows, as a user does its passkeys.

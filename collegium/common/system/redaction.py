@@ -4,9 +4,8 @@ import re
 
 REDACTED = "[redacted]"
 _SECRETS = re.compile(
-    # API tokens, webhook secrets, bearer credentials, and the user:password part of URLs.
+    # API tokens, bearer credentials, and the user:password part of URLs.
     r"collegium_[A-Za-z0-9_\-]{20,}"
-    r"|whsec_[A-Za-z0-9+/=_\-]{16,}"
     r"|(?i:(?<=bearer ))[A-Za-z0-9._~+/=\-]{8,}"
     r"|(?<=://)[^/\s:@\"]*:[^/\s@\"]+(?=@)"
 )

@@ -32,7 +32,9 @@ from contracts.versions import HUB_SETTINGS, SCHEMA_KEY, Format, FormatError
 CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
 Machine = Literal["node", "hospital"]
 
-MIGRATIONS: dict[Format, Callable[[tomlkit.TOMLDocument], None]] = {}
+MIGRATIONS: dict[Format, Callable[[tomlkit.TOMLDocument], None]] = {
+    replace(HUB_SETTINGS, version=2): lambda document: document.pop("webhook_key_file", None),
+}
 """For each version of a settings format after its first, the edit that turns the one before into it."""
 
 _Model = TypeVar("_Model", bound=BaseModel)

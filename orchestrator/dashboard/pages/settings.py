@@ -1,4 +1,4 @@
-"""Settings pages: users, API tokens, webhooks, and the signed-in user's passkeys."""
+"""Settings pages: users, API tokens, and the signed-in user's passkeys."""
 
 from typing import Annotated
 from urllib.parse import urljoin
@@ -15,14 +15,12 @@ from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.permissions import require_recent_sign_in
-from orchestrator.webhooks.routes import WebhookRequest
-from orchestrator.webhooks.service import WebhookService
 
 router = PageRouter()
 
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 After = Annotated[int, Query(ge=0, lt=1 << 63)]
-_USERS, _TOKENS, _WEBHOOKS = "/settings/users", "/settings/tokens", "/settings/webhooks"
+_USERS, _TOKENS = "/settings/users", "/settings/tokens"
 _ROWS = 50
 
 
@@ -141,42 +139,6 @@ def rotate_token(token: Number, ctx: PageContextDep) -> Response:
 def revoke_token(token: Number, ctx: PageContextDep) -> Response:
     """Revoke an API token immediately."""
     return ctx.confirm("revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token))
-
-
-@router.get(_WEBHOOKS, name="list_webhooks")
-def show_webhooks(ctx: PageContextDep) -> Response:
-    """List webhooks, each with its latest delivery."""
-    webhooks = ctx.services[WebhookService].with_newest_deliveries(ctx.session)
-    with ctx.read_consortium() as consortium:
-        return ctx.render("settings/webhooks", consortium=consortium, webhooks=webhooks)
-
-
-@router.form(_WEBHOOKS + "/new", "create_webhook")
-def create_webhook(ctx: PageContextDep) -> Response:
-    """Create a webhook and show its signing secret once."""
-
-    def make() -> Response:
-        request = ctx.parse_form(WebhookRequest, kinds=ctx.form.get("kinds", "").split())
-        _, secret = ctx.services[WebhookService].subscribe(ctx.session, request.url, request.kinds)
-        return ctx.render("settings/secret", kind="webhook", name=request.url, secret=secret, back=_WEBHOOKS)
-
-    return ctx.handle_form("settings/new_webhook", make)
-
-
-@router.form(_WEBHOOKS + "/{webhook}/test", "send_test_event")
-def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
-    """Send a test event to a webhook."""
-    return ctx.confirm(
-        "test-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].send_test_event(ctx.session, webhook)
-    )
-
-
-@router.form(_WEBHOOKS + "/{webhook}/removal", "delete_webhook")
-def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
-    """Remove a webhook and discard its pending deliveries."""
-    return ctx.confirm(
-        "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(ctx.session, webhook)
-    )
 
 
 def _require_fresh(ctx: PageContext) -> None:

@@ -62,7 +62,6 @@ error-not_allowed = Dazu fehlt Ihnen die Berechtigung.
 error-not_found = Der angeforderte Eintrag wurde nicht gefunden.
 error-conflict = Die Anfrage widerspricht dem aktuellen Zustand.
 error-unavailable = Der Dienst ist vorübergehend nicht verfügbar.
-error-webhook_refused = An diese URL können keine Webhooks zugestellt werden.
 error-initial_adapter_is_affected = Das initiale Modell dieser Aufgabe wurde mit den widerrufenen Datensätzen trainiert.
 
 ## confirm.html
@@ -107,23 +106,17 @@ confirm-link = Anmeldelink für { $name } erstellen?
 summary-confirm-link = Wer den Link öffnet, kann einen Passkey für diesen Benutzer registrieren. Entfernen Sie einen verlorenen Passkey zusätzlich.
 confirm-link-submit = Link erstellen
 confirm-remove-user = { $name } entfernen?
-summary-confirm-remove-user = Damit werden die Sitzungen und Passkeys des Benutzers sowie alle von ihm erstellten API-Token, Einladungen und Webhooks widerrufen. Wer seinen Passkey über einen Link dieses Benutzers registriert hat, braucht einen neuen Link; Sie selbst ausgenommen. Entfernen Sie den Benutzer bei Single Sign-on auch beim Identity Provider.
+summary-confirm-remove-user = Damit werden die Sitzungen und Passkeys des Benutzers sowie alle von ihm erstellten API-Token und Einladungen widerrufen. Wer seinen Passkey über einen Link dieses Benutzers registriert hat, braucht einen neuen Link; Sie selbst ausgenommen. Entfernen Sie den Benutzer bei Single Sign-on auch beim Identity Provider.
 confirm-remove-user-submit = Entfernen
 confirm-remove-passkey = Diesen Passkey entfernen?
-summary-confirm-remove-passkey = Die Anmeldung damit ist nicht mehr möglich, und die anderen Sitzungen des Benutzers enden. Damit erstellte API-Token, Passkeys, Einladungen und Webhooks werden ebenfalls widerrufen.
+summary-confirm-remove-passkey = Die Anmeldung damit ist nicht mehr möglich, und die anderen Sitzungen des Benutzers enden. Damit erstellte API-Token, Passkeys und Einladungen werden ebenfalls widerrufen.
 confirm-remove-passkey-submit = Entfernen
 confirm-rotate = Dieses API-Token rotieren?
 summary-confirm-rotate = Sie erhalten ein neues Secret, das alte wird sofort ungültig. Aktualisieren Sie anschließend die Anwendung, die es verwendet.
 confirm-rotate-submit = Token rotieren
 confirm-revoke = Dieses API-Token widerrufen?
-summary-confirm-revoke = Anwendungen, die es verwenden, verlieren sofort den Zugriff. Damit erstellte API-Token, Passkeys, Einladungen und Webhooks werden ebenfalls widerrufen.
+summary-confirm-revoke = Anwendungen, die es verwenden, verlieren sofort den Zugriff. Damit erstellte API-Token, Passkeys und Einladungen werden ebenfalls widerrufen.
 confirm-revoke-submit = Token widerrufen
-confirm-test-webhook = Testereignis senden?
-summary-confirm-test-webhook = Der Webhook erhält ein Ereignis, das als Test gekennzeichnet ist.
-confirm-test-webhook-submit = Testereignis senden
-confirm-remove-webhook = Diesen Webhook entfernen?
-summary-confirm-remove-webhook = Ausstehende Zustellungen werden verworfen.
-confirm-remove-webhook-submit = Entfernen
 
 ## audit.html
 
@@ -208,8 +201,6 @@ operation-dashboard_link = Anmeldelink auf dem Hub-Server erstellt
 operation-create_token = API-Token erstellt
 operation-rotate_token = API-Token rotiert
 operation-revoke_token = API-Token widerrufen
-operation-create_webhook = Webhook hinzugefügt
-operation-delete_webhook = Webhook entfernt
 operation-verify_audit_log = Prüfung des Audit-Logs gestartet
 operation-restore = Backup wiederhergestellt
 
@@ -273,8 +264,6 @@ alert-stalled = { $task } wird aufgehalten
 alert-stalled-detail = { $detail } Seit { $since }.
 alert-coordinator = Der Koordinator für Runde { $round } von { $task } ist ausgefallen
 alert-coordinator-detail = Der Hub startet ihn neu. { $detail }
-alert-webhook = Webhook-Zustellungen schlagen fehl
-alert-webhook-detail = Letzter Versuch: { $detail }
 alert-silent = { $name } meldet sich nicht mehr
 alert-silent-detail = Letzter Kontakt: { $since }.
 alert-site = { $subject } ({ $name }) meldet ein Problem
@@ -862,37 +851,12 @@ summary-account-none = <strong>Fügen Sie jetzt einen Passkey hinzu.</strong> Oh
 
 tab-users = Benutzer
 tab-tokens = API-Token
-tab-webhooks = Webhooks
-
-## settings/webhooks.html
-
-summary-webhooks-failing = <strong>{ $n ->
-        [one] 1 Webhook schlägt
-       *[other] { $n } Webhooks schlagen
-    } fehl.</strong>
-summary-webhooks = <strong>{ $n ->
-        [one] 1 Webhook ist
-       *[other] { $n } Webhooks sind
-    } eingerichtet.</strong>
-summary-webhooks-none = Noch keine Webhooks. Webhooks benachrichtigen andere Systeme über Ereignisse auf diesem Hub.
-new-webhook = Neuer Webhook
-all-events = Alle Ereignisse
-delivered = Zuletzt zugestellt am { $time }
-test-webhook = Testen …
 
 ## settings/new_token.html
 
 summary-new-token = Erstellen Sie ein API-Token pro Anwendung. Ratsmitglieder benötigen ein Token mit der Rolle Auditor.
 create-token = Token erstellen
 valid-for = Gültigkeit
-
-## settings/new_webhook.html
-
-summary-new-webhook = Der Hub sendet für jedes ausgewählte Ereignis eine signierte Anfrage an diese URL.
-url = URL
-events = Ereignisse
-decision-events = Ereignisse, die eine Entscheidung erfordern
-round-events = Beendete Runden
 
 ## settings/new_user.html
 
@@ -929,7 +893,6 @@ provider-groups-hint = die erste passende Gruppe bestimmt die Rolle
 
 summary-secret-link = <strong>Dieser Link funktioniert einmal und läuft in 15 Minuten ab.</strong> Übermitteln Sie ihn auf vertraulichem Weg.
 summary-secret-token = <strong>Kopieren Sie das API-Token jetzt. Es wird nur einmal angezeigt.</strong>
-summary-secret-webhook = <strong>Kopieren Sie das Secret jetzt. Es wird nur einmal angezeigt.</strong> Der Empfänger prüft damit, dass Zustellungen vom Hub stammen.
 
 ## sign_in/confirm.html
 
@@ -1047,6 +1010,7 @@ kind-template = Wie in der Vorlage: Die folgenden Felder werden nicht verwendet
 available-data = Verfügbare Daten
 held-out = Validierung
 patients = Personen
+events = Ereignisse
 statistics-hint = Laut den Verbünden. Jede Klinik rundet ab und meldet für kleine Gruppen 0; mit Differential Privacy fügt sie stattdessen Rauschen hinzu.
 statistics-missing = Verbünde, deren Zahlen noch ausstehen: { $n } von { $total }. Jeder Node fragt seine Kliniken und meldet die Zahlen, sobald sie entschieden haben.
 statistics-asking = Fragt seine Kliniken

@@ -62,7 +62,6 @@ error-not_allowed = You do not have permission to do this.
 error-not_found = The requested item was not found.
 error-conflict = The request conflicts with the current state.
 error-unavailable = The service is temporarily unavailable.
-error-webhook_refused = Webhooks cannot be delivered to this URL.
 error-initial_adapter_is_affected = That task's initial model was trained on the withdrawn records.
 
 ## confirm.html
@@ -107,23 +106,17 @@ confirm-link = Create a sign-in link for { $name }?
 summary-confirm-link = Anyone who opens the link can register a passkey for this user. If a passkey was lost, remove it as well.
 confirm-link-submit = Create link
 confirm-remove-user = Remove { $name }?
-summary-confirm-remove-user = This revokes the user's sessions and passkeys, and all API tokens, invites and webhooks that they created. Users who registered a passkey through one of their links need a new link, except you. With single sign-on, also remove the user at your identity provider.
+summary-confirm-remove-user = This revokes the user's sessions and passkeys, and all API tokens and invites that they created. Users who registered a passkey through one of their links need a new link, except you. With single sign-on, also remove the user at your identity provider.
 confirm-remove-user-submit = Remove
 confirm-remove-passkey = Remove this passkey?
-summary-confirm-remove-passkey = It can no longer be used to sign in, and its owner's other sessions end. API tokens, passkeys, invites and webhooks that were created with it are also revoked.
+summary-confirm-remove-passkey = It can no longer be used to sign in, and its owner's other sessions end. API tokens, passkeys and invites that were created with it are also revoked.
 confirm-remove-passkey-submit = Remove
 confirm-rotate = Rotate this API token?
 summary-confirm-rotate = You get a new secret, and the old one stops working immediately. Be ready to update the application that uses it.
 confirm-rotate-submit = Rotate token
 confirm-revoke = Revoke this API token?
-summary-confirm-revoke = Applications that use it lose access immediately. API tokens, passkeys, invites and webhooks that were created with it are also revoked.
+summary-confirm-revoke = Applications that use it lose access immediately. API tokens, passkeys and invites that were created with it are also revoked.
 confirm-revoke-submit = Revoke token
-confirm-test-webhook = Send a test event?
-summary-confirm-test-webhook = The webhook receives one event that is marked as a test.
-confirm-test-webhook-submit = Send test event
-confirm-remove-webhook = Remove this webhook?
-summary-confirm-remove-webhook = Pending deliveries are discarded.
-confirm-remove-webhook-submit = Remove
 
 ## audit.html
 
@@ -208,8 +201,6 @@ operation-dashboard_link = Created a sign-in link on the hub host
 operation-create_token = Created an API token
 operation-rotate_token = Rotated an API token
 operation-revoke_token = Revoked an API token
-operation-create_webhook = Added a webhook
-operation-delete_webhook = Removed a webhook
 operation-verify_audit_log = Started audit log verification
 operation-restore = Restored a backup
 
@@ -273,8 +264,6 @@ alert-stalled = { $task } is held up
 alert-stalled-detail = { $detail } Since { $since }.
 alert-coordinator = The coordinator for round { $round } of { $task } has stopped
 alert-coordinator-detail = The hub will restart it. { $detail }
-alert-webhook = Webhook deliveries are failing
-alert-webhook-detail = Last attempt: { $detail }
 alert-silent = { $name } has stopped reporting
 alert-silent-detail = Last contact: { $since }.
 alert-site = { $subject } ({ $name }) needs attention
@@ -862,37 +851,12 @@ summary-account-none = <strong>Add a passkey now.</strong> Without one, you need
 
 tab-users = Users
 tab-tokens = API tokens
-tab-webhooks = Webhooks
-
-## settings/webhooks.html
-
-summary-webhooks-failing = <strong>{ $n ->
-        [one] 1 webhook is
-       *[other] { $n } webhooks are
-    } failing.</strong>
-summary-webhooks = <strong>{ $n ->
-        [one] 1 webhook is
-       *[other] { $n } webhooks are
-    } configured.</strong>
-summary-webhooks-none = No webhooks yet. Webhooks notify other systems of events on this hub.
-new-webhook = New webhook
-all-events = All events
-delivered = Last delivered on { $time }
-test-webhook = Test …
 
 ## settings/new_token.html
 
 summary-new-token = Create one API token per application. Council members need a token with the auditor role.
 create-token = Create token
 valid-for = Valid for
-
-## settings/new_webhook.html
-
-summary-new-webhook = The hub sends a signed request to this URL for each selected event.
-url = URL
-events = Events
-decision-events = Events that need a decision
-round-events = Closed rounds
 
 ## settings/new_user.html
 
@@ -932,7 +896,6 @@ provider-groups-hint = the first matching group determines the role
 
 summary-secret-link = <strong>This link works once and expires in 15 minutes.</strong> Send it over a confidential channel.
 summary-secret-token = <strong>Copy the API token now. It is shown only once.</strong>
-summary-secret-webhook = <strong>Copy the signing secret now. It is shown only once.</strong> The receiver uses it to verify that deliveries come from the hub.
 
 ## sign_in/confirm.html
 
@@ -1050,6 +1013,7 @@ kind-template = As in the template: the fields below are not used
 available-data = Available data
 held-out = Held out
 patients = Patients
+events = Events
 statistics-hint = As reported by the networks. Each hospital rounds down and reports 0 for small groups, or adds noise if the task has differential privacy.
 statistics-missing = Networks that have yet to report: { $n } of { $total }. Each node asks its hospitals, and reports once they have decided.
 statistics-asking = Asking its hospitals

@@ -9,3 +9,5 @@ down_revision = "0113"
 def upgrade() -> None:
     """Drop the tables."""
     op.drop_table("round_traffic")
+    op.drop_table("webhook_deliveries")
+    op.drop_table("webhooks")

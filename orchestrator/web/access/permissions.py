@@ -19,14 +19,7 @@ OPEN_OPERATIONS = frozenset({"health", "readiness", "create_challenge", "sign_in
 """Operations without an API token. Enrolment presents an invite, and sign-in a signature."""
 
 REVOCATION_OPERATIONS = frozenset(
-    {
-        "revoke_token",
-        "revoke_current_token",
-        "end_session",
-        "delete_webhook",
-        "delete_user",
-        "remove_passkey",
-    }
+    {"revoke_token", "revoke_current_token", "end_session", "delete_user", "remove_passkey"}
 )
 """Rate limited per token instead of per account, so that a thief cannot block the revocation."""
 
@@ -152,14 +145,8 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "delete_user": _ADMIN,
     "add_passkey": _USERS,
     "remove_passkey": _USERS,
-    # Metrics and webhooks. An operator manages only its own network's webhooks.
+    # Metrics.
     "get_metrics": _ALL,
-    "create_webhook": ("admin", "operator"),
-    "list_webhooks": ("admin", "operator"),
-    "delete_webhook": ("admin", "operator"),
-    "list_deliveries": ("admin", "operator"),
-    "replay_delivery": ("admin", "operator"),
-    "send_test_event": ("admin", "operator"),
     # API tokens. An operator manages only its own node's; anyone can read, rotate and revoke their own token.
     "get_current_token": _ALL,
     "rotate_token": _ALL,
@@ -217,7 +204,4 @@ def list_operations(role: Role) -> frozenset[str]:
 
 def list_read_operations(role: Role) -> frozenset[str]:
     """Return the ids of a role's operations that change nothing: the scope of a read-only token."""
-    # A webhook's URL often contains the receiver's secret.
-    return frozenset(each for each in list_operations(role) if each.startswith(_READ_PREFIXES)) - {
-        "list_webhooks"
-    }
+    return frozenset(each for each in list_operations(role) if each.startswith(_READ_PREFIXES))

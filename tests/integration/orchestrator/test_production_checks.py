@@ -16,8 +16,6 @@ from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, SettingsError
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
-WEBHOOK_KEY = "0f1e2d3c4b5a69788796a5b4c3d2e1f00112233445566778899aabbccddeeff0"
-
 
 @pytest.fixture
 def rig(tmp_path: Path) -> Iterator[Rig]:
@@ -101,7 +99,6 @@ def production(tmp_path: Path, **changes: Any) -> Settings:
         "oidc_issuer": "https://id.test",
         "oidc_client_secret_file": private(tmp_path / "oidc", "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7bC0eF"),
         "relayer_key_file": private(tmp_path / "relayer", "key"),
-        "webhook_key_file": private(tmp_path / "webhooks", WEBHOOK_KEY),
         "database_url": "postgresql+psycopg://hub:a-long-random-password@db.test/hub",
     }
     return Settings(**(strong | changes))
@@ -125,9 +122,7 @@ def test_production_is_the_default_mode() -> None:
         ({"oidc_client_secret_file": ("oidc2", "short", 0o600)}, "oidc_client_secret_file in hub.toml"),
         ({"oidc_client_secret_file": ("oidc2", "a" * 40, 0o600)}, "oidc_client_secret_file in hub.toml"),
         ({"relayer_key_file": ("relayer2", "key", 0o644)}, "relayer_key_file in hub.toml"),
-        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY, 0o640)}, "webhook_key_file in hub.toml"),
-        ({"webhook_key_file": ("webhooks2", "a" * 64, 0o600)}, "webhook_key_file in hub.toml"),
-        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY[:31], 0o600)}, "webhook_key_file in hub.toml"),
+        ({"relayer_key_file": ("relayer2", "key", 0o640)}, "relayer_key_file in hub.toml"),
         ({"database_url": "postgresql+psycopg://hub:short@db.test/hub"}, "database_url in hub.toml"),
         (
             {"database_url": "postgresql+psycopg://hub:passsssssssssssss@db.test/hub"},

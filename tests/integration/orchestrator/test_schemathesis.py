@@ -34,12 +34,9 @@ from schemathesis.specs.openapi.checks import (
 
 from contracts.api.identity import Role
 from contracts.digests import sha256_digest
-from orchestrator.composition import WebhookConfig
 from orchestrator.events import feed
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.principal import ROLES, Principal
-from orchestrator.webhooks.http import HttpReceivers
-from orchestrator.webhooks.service import WebhookKey
 from tests.integration.orchestrator.governance.test_enrolment import enrol, invite, statement
 from tests.support.api_description import DESCRIPTION
 from tests.support.orchestrator_double_rig import Rig
@@ -68,8 +65,6 @@ KNOWN = {
     "node": NETWORKS[0].address,
     "digest": sha256_digest(INITIAL_ADAPTER),
     "intent": 1,
-    "webhook": 1,
-    "delivery": 1,
     "enrolment": 1,
     "withdrawal": 1,
 }
@@ -89,9 +84,7 @@ STATEFUL = settings(STATELESS, stateful_step_count=8)
 @cache
 def rig() -> Rig:
     """Return the shared rig, whose folder is removed when the process exits."""
-    webhooks = WebhookConfig(HttpReceivers(development=True), WebhookKey(b"k" * 32))
-    made = Rig(Path(tempfile.mkdtemp(prefix="collegium-")), webhooks=webhooks)
-    made.post("/v1/webhooks", {"url": "http://127.0.0.1:9/nobody"})
+    made = Rig(Path(tempfile.mkdtemp(prefix="collegium-")))
     made.start_task()
     made.play_round(1)
     withdrawn = {"task": 1, "first_round": 1, "records": 1}

@@ -1,12 +1,11 @@
 """Storage quotas: what one caller can make the hub store is limited, without affecting others."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from collegium.common.web.errors import UnprocessableError
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.receiving import MAX_UNFINISHED_UPLOADS
 from orchestrator.audit import usage
@@ -19,11 +18,10 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.models import service as models
 from orchestrator.options import AppOptions
 from orchestrator.web.idempotency import service as idempotency
-from orchestrator.webhooks import service as webhooks
 from orchestrator.worker.housekeeping import EVENT_RETENTION_S, INVITE_RETENTION_S, delete_expired_rows
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
-from tests.support.orchestrator_rig import ADMIN, INITIAL_ADAPTER, NETWORKS
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS
 
 pytestmark = pytest.mark.both_databases
 
@@ -39,17 +37,6 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.worker.run_once()
     yield rig
     rig.close()
-
-
-class ReceiversDouble:
-    """``HttpReceivers`` that accept any URL."""
-
-    def check(self, url: str) -> None:
-        """Allow the URL."""
-
-    def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        """Report a successful delivery."""
-        return 204
 
 
 def report(rig: Rig, node: str, number: int) -> Any:
@@ -148,15 +135,6 @@ def test_evaluations_per_round_are_limited(rig: Rig, monkeypatch: pytest.MonkeyP
 
     assert [record(name) for name in range(FEW + 1)] == [201] * FEW + [409]
     assert record(0) == 201, "one that is there may be replaced"
-
-
-def test_webhooks_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(webhooks, "MAX_SUBSCRIPTIONS", FEW)
-    service = webhooks.WebhookService(rig.database, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
-    for _ in range(FEW):
-        service.subscribe(ADMIN, "https://receiver.test", ())
-    with pytest.raises(UnprocessableError, match="remove one first"):
-        service.subscribe(ADMIN, "https://receiver.test", ())
 
 
 def test_old_entries_are_pruned(rig: Rig) -> None:

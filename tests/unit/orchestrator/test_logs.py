@@ -19,7 +19,6 @@ from orchestrator.chain.ports import RequestRound
 from orchestrator.monitoring.logs import log_handler
 
 TOKEN = "collegium_" + "Zx9" * 14
-WEBHOOK_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 
 class Log:
@@ -88,7 +87,6 @@ def test_bound_context_appears_in_the_line(log: Log) -> None:
         (f"token {TOKEN}.", f"token {REDACTED}."),
         ({"authorization": f"Bearer {TOKEN}"}, "{'authorization': 'Bearer " + REDACTED + "'}"),
         ("Authorization: bearer abcdefgh.ijkl-mn", f"Authorization: bearer {REDACTED}"),
-        (f"secret={WEBHOOK_SECRET}", f"secret={REDACTED}"),
         ("postgresql://hub:pa55-word@db/hub", f"postgresql://{REDACTED}@db/hub"),
         ("http://:pass@rpc:8545/", f"http://{REDACTED}@rpc:8545/"),
         ("0x" + "ab" * 32, "0x" + "ab" * 32),

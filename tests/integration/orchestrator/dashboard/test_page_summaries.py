@@ -29,7 +29,6 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
-from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.database.tables import AlertRecord
@@ -46,9 +45,6 @@ from orchestrator.rounds.tables import AggregateRecord
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.services import Services
-from orchestrator.webhooks.service import WebhookKey
-from orchestrator.webhooks.tables import Delivery
-from tests.integration.orchestrator.test_storage_quotas import ReceiversDouble
 from tests.support.dashboard_scenario import (
     AARE,
     APPEAL_S,
@@ -118,8 +114,7 @@ class Hub:
 
 @pytest.fixture
 def hub(scenario: Scenario) -> Hub:
-    webhooks = WebhookConfig(ReceiversDouble(), WebhookKey(b"k" * 32))
-    return Hub(scenario, create_test_app(scenario, webhooks, public_url="https://hub.test"))
+    return Hub(scenario, create_test_app(scenario, public_url="https://hub.test"))
 
 
 def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
@@ -635,7 +630,7 @@ def test_users_and_their_accounts(scenario: Scenario, hub: Hub) -> None:
     assert 'name="network" value="A &#34;b&#34;"' in response.text
 
 
-def test_api_tokens_and_webhooks(scenario: Scenario, hub: Hub) -> None:
+def test_api_tokens(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/settings/tokens/new", "new-token")
     hub.assert_post(
         "/settings/tokens/new", "secret-token", name="monitoring", role="auditor", ttl_s=90 * DAY_S
@@ -648,19 +643,6 @@ def test_api_tokens_and_webhooks(scenario: Scenario, hub: Hub) -> None:
     for end, kind in (("rotation", "rotate"), ("removal", "revoke")):
         hub.assert_get(f"/settings/tokens/1/{end}", f"confirm-{kind}")
     hub.assert_post("/settings/tokens/1/rotation", "secret-token")
-    hub.assert_get("/settings/webhooks", "webhooks-none")
-    hub.assert_get("/settings/webhooks/new", "new-webhook")
-    hub.assert_post(
-        "/settings/webhooks/new", "secret-webhook", url="https://tickets.test/in", kinds="round.closed"
-    )
-    hub.assert_get("/settings/webhooks", "webhooks")
-    with scenario.database.write() as unit:
-        unit.add(Delivery(1, 1, 0, 0, attempts=3, error="it responded with 503"))
-    hub.assert_get("/settings/webhooks", "webhooks-failing", contains="it responded with 503")
-    assert "it responded with 503" in hub.browser().get("/").text
-    for end, kind in (("test", "test-webhook"), ("removal", "remove-webhook")):
-        hub.assert_get(f"/settings/webhooks/1/{end}", f"confirm-{kind}")
-    hub.assert_post("/settings/webhooks/1/removal", "webhooks-none")
 
 
 def test_what_goes_wrong(

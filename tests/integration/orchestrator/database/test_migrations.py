@@ -17,18 +17,13 @@ from collegium.common.database.engine import open_engine
 from orchestrator.database.tables import all_tables
 from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
+from tests.formats.saved_states import load_folder
+from tests.formats.schemas import STATES
 from tests.support.databases import Databases, all_rows
 
 SCHEMAS = {
-    "0106": "fd7aeef56e8d5209",
-    "0107": "cde6c81ad812cbdd",
-    "0108": "49d8f18c9c926317",
-    "0109": "96818c9171f399c2",
-    "0110": "93882798accce07d",
-    "0111": "e99a7b80073e518b",
-    "0112": "2dc51925324a640c",
     "0113": "e38982198cf07653",
-    "0114": "633f5bbbb5733771",
+    "0114": "86dad11ff9a3c916",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -46,7 +41,7 @@ def test_an_empty_database_gets_the_schema_of_the_models(tmp_path: Path, databas
 
 
 @pytest.mark.parametrize(
-    ("revision", "advice"), [("0001", "collegium hub init"), ("9999", "install the version")]
+    ("revision", "advice"), [("0112", "collegium hub init"), ("9999", "install the version")]
 )
 def test_a_database_of_an_unknown_revision_is_refused(
     tmp_path: Path, databases: Databases, revision: str, advice: str
@@ -74,27 +69,9 @@ def test_no_table_changes_without_a_migration() -> None:
     assert sha256(str(schema).encode()).hexdigest()[:16] == SCHEMAS[revisions()[-1]]
 
 
-def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, databases: Databases) -> None:
-    migrate(url := databases.empty(tmp_path))
+def test_first_release_is_migrated_to_the_schema_of_the_models(tmp_path: Path) -> None:
+    url = f"sqlite:///{load_folder(STATES / '0.2.0/hub/database', tmp_path)}/hub.sqlite3"
     engine = open_engine(url)
-    with engine.begin() as connection:
-        for column in (
-            "contacts.version",
-            "sites.version",
-            "webhooks.node",
-            "webhooks.signer",
-            "evaluations.metrics",
-            "spec_metadata.plugin_digest",
-        ):
-            connection.exec_driver_sql("ALTER TABLE {} DROP COLUMN {}".format(*column.split(".")))
-        connection.exec_driver_sql("ALTER TABLE spec_metadata ADD COLUMN early_stopping JSON")
-        for table in (
-            *("round_aggregates", "template_statistics", "validation_reports", "validations"),
-            *("task_reports", "task_waits", "sent_notices"),
-        ):
-            connection.exec_driver_sql(f"DROP TABLE {table}")
-        connection.exec_driver_sql("CREATE TABLE round_traffic (task BIGINT)")
-        connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")
     migrate(url)
     with engine.begin() as connection:
         assert compare_metadata(MigrationContext.configure(connection), all_tables()) == []

@@ -33,7 +33,7 @@ def test_returned_database_is_emptied_and_its_sequences_are_reset(postgresql_poo
     "change",
     [
         "ALTER TABLE outbox ADD COLUMN more INT",
-        "DROP TABLE webhooks CASCADE",
+        "DROP TABLE api_tokens CASCADE",
         "CREATE TABLE kept (number INT)",
         "ALTER TABLE outbox DROP CONSTRAINT uq_outbox_key",
         "UPDATE alembic_version SET version_num = '0001'",

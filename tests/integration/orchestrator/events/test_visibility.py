@@ -33,7 +33,7 @@ HIDDEN = (
         Announcement(kind, 1, node=OTHER)
         for kind in ("task.declined", "withdrawal.reported", "round.proposed")
     ),
-    *(Announcement(kind) for kind in ("action.drafted", "webhook.test", "treasury.claimed", "added.later")),
+    *(Announcement(kind) for kind in ("action.drafted", "treasury.claimed", "added.later")),
 )
 VISIBLE = (Announcement("policy.published", node=NODE), Announcement("round.phase", 1, 1))
 

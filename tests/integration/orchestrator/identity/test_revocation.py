@@ -12,7 +12,7 @@ from collegium.cli.main import app
 from collegium.common.web.errors import NotAllowedError, UnauthenticatedError
 from contracts.protocol.governance_actions import Admit, Dismiss
 from contracts.protocol.messages import Rotation
-from orchestrator.composition import WebhookConfig
+from contracts.versions import HUB_SETTINGS
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.revocation import collect_issuers
@@ -23,12 +23,9 @@ from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
-from orchestrator.webhooks.service import WebhookKey, WebhookService
-from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.housekeeping import delete_expired_rows
 from tests.integration.orchestrator.governance.test_membership import NEW_KEY, header, signed
 from tests.integration.orchestrator.identity.test_node_sign_in import KEY, challenge, redeem
-from tests.integration.orchestrator.test_storage_quotas import ReceiversDouble
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import ADMIN, NETWORKS
@@ -89,7 +86,6 @@ class Hub:
         grandchild = self.create_token(child)
         user = self.onboard(grandchild, "Derived")
         last = self.create_token(user)
-        self.services[WebhookService].subscribe(last, "https://receiver.test/in", ())
         self.services[EnrolmentService].invite(last, "newcomer", 9, 3600)
         return [child, grandchild, user, last]
 
@@ -98,7 +94,7 @@ class Hub:
 
     def count_rows(self) -> list[int]:
         with self.rig.database.read() as unit:
-            return [unit.count(table) for table in (PasskeyRecord, Subscription, InviteRecord)]
+            return [unit.count(table) for table in (PasskeyRecord, InviteRecord)]
 
     def revoke(self, holder: Principal) -> None:
         assert self.rig.admin.delete(f"/v1/tokens/{holder.token}").status_code == 204
@@ -106,9 +102,7 @@ class Hub:
 
 @pytest.fixture
 def hub(tmp_path: Path, databases: Databases) -> Iterator[Hub]:
-    rig = Rig(
-        tmp_path, databases.new(tmp_path), webhooks=WebhookConfig(ReceiversDouble(), WebhookKey(b"key"))
-    )
+    rig = Rig(tmp_path, databases.new(tmp_path))
     yield Hub(rig, rig.app.state.services)
     rig.close()
 
@@ -116,9 +110,9 @@ def hub(tmp_path: Path, databases: Databases) -> Iterator[Hub]:
 def test_revoking_a_token_revokes_everything_derived_from_it(hub: Hub) -> None:
     stolen, unrelated = hub.create_token(ADMIN), hub.create_token(ADMIN)
     derived = hub.derive_all(stolen)
-    assert (hub.count_valid(*derived), hub.count_rows()) == (4, [1, 1, 1])
+    assert (hub.count_valid(*derived), hub.count_rows()) == (4, [1, 1])
     hub.revoke(stolen)
-    assert (hub.count_valid(*derived), hub.count_rows()) == (0, [0, 0, 0])
+    assert (hub.count_valid(*derived), hub.count_rows()) == (0, [0, 0])
     assert hub.count_valid(unrelated) == 1
 
 
@@ -132,7 +126,7 @@ def test_revoking_a_users_credential_revokes_everything_derived_from_it(hub: Hub
         "session": f"/v1/sessions/{ada.session}",
     }[revoked]
     assert hub.rig.admin.delete(path).status_code == 204
-    assert (hub.count_valid(ada, *derived), hub.count_rows()) == (0, [int(revoked == "session"), 0, 0])
+    assert (hub.count_valid(ada, *derived), hub.count_rows()) == (0, [int(revoked == "session"), 0])
 
 
 def test_expiry_rotation_and_signing_out_revoke_nothing_and_do_not_break_the_chain(hub: Hub) -> None:
@@ -176,14 +170,16 @@ def test_token_revoked_with_its_rotator_also_revokes_its_earlier_descendants(hub
     rotated = hub.authenticate(hub.services[TokenService].rotate(decoy, stolen.token).secret)
     # With the stolen token gone, the admin could no longer revoke what was created with it.
     hub.revoke(decoy)
-    assert (hub.count_valid(rotated, *hidden), hub.count_rows()) == (0, [0, 0, 0])
+    assert (hub.count_valid(rotated, *hidden), hub.count_rows()) == (0, [0, 0])
     assert hub.count_valid(unrelated) == 1
 
 
 @pytest.mark.parametrize("command", ["serve", "worker"])
 def test_no_hub_component_starts_after_an_incomplete_restore(tmp_path: Path, command: str) -> None:
     (tmp_path / "restoring").touch()
-    (config := tmp_path / "hub.toml").write_text(f'state_folder = "{tmp_path}"')
+    (config := tmp_path / "hub.toml").write_text(
+        f'schema = "{HUB_SETTINGS.tag}"\nstate_folder = "{tmp_path}"'
+    )
     result = CliRunner().invoke(app, ["hub", command, "--config", str(config)])
     assert (result.exit_code, "collegium hub restore" in result.stderr) == (2, True)
 
@@ -216,7 +212,6 @@ def test_a_request_in_flight_leaves_no_credential_behind(hub: Hub) -> None:
         lambda: hub.create_token(ada),
         lambda: hub.services[UserService].create_link(ada, ben),
         lambda: hub.services[SessionService].open(replace(ada, session=None)),
-        lambda: hub.services[WebhookService].subscribe(ada, "https://receiver.test/in", ()),
         lambda: hub.services[EnrolmentService].invite(ada, "newcomer", 9, 3600),
     ):
         with pytest.raises(UnauthenticatedError):

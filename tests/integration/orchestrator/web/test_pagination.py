@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from eth_utils.address import to_checksum_address
-from sqlalchemy import select
 
 from collegium.common.web.pagination import MAX_ITEMS, derive_list_id
 from contracts.audit.log import AuditEntry
@@ -27,13 +26,10 @@ from orchestrator.chain.projection.state import (
     VoteState,
 )
 from orchestrator.database import UnitOfWork
-from orchestrator.events.queries import StreamRepository
-from orchestrator.events.rules import Announcement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.webhooks.tables import Delivery, Subscription
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import task_terms
@@ -60,7 +56,6 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
         for number in range(1, COUNT + 1):
             add_one_of_each(unit, number)
         add_full_round(unit)
-        add_deliveries(unit)
     yield rig
     rig.close()
 
@@ -90,7 +85,6 @@ def add_one_of_each(unit: UnitOfWork, number: int) -> None:
             f"hash {number}", f"token {number}", "auditor", None, None, 1, "test", expires_unix_s=1 << 40
         )
     )
-    unit.add(Subscription(f"https://hooks.example.org/{number}", [], b"salt", 0, 1))
     add_enrolment(unit, number)
 
 
@@ -128,15 +122,6 @@ def add_full_round(unit: UnitOfWork) -> None:
     )
 
 
-def add_deliveries(unit: UnitOfWork) -> None:
-    """Add deliveries for one webhook, and a single one for another."""
-    first, second = unit.scalars(select(Subscription.id).order_by(Subscription.id).limit(2))
-    for _ in range(COUNT):
-        unit[StreamRepository].append(Announcement("round.training"), 1)
-    unit.add_all(Delivery(first, event, 1, 1) for event in range(1, COUNT + 1))
-    unit.add(Delivery(second, 1, 1, 1))
-
-
 LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/nodes": lambda item: int(item["node"], 16),
     "/v1/faults": lambda item: (item["round"], int(item["node"], 16)),
@@ -149,8 +134,6 @@ LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/enrolments": lambda item: item["id"],
     f"/v1/nodes/{address(1)}/policy/versions": lambda item: item["version"],
     "/v1/tokens": lambda item: item["token"],
-    "/v1/webhooks": lambda item: item["id"],
-    "/v1/webhooks/1/deliveries": lambda item: -item["id"],
 }
 BEFORE = {"/v1/tokens": 3, "/v1/tasks": 1}
 """Items that a list contains besides those that the test adds."""

@@ -115,11 +115,6 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "revoke_current_token": lambda api: api.revoke_token(),
     "list_sessions": lambda api: list(api.sessions()),
     "end_session": lambda api: api.end_session(1),
-    "list_webhooks": lambda api: list(api.webhooks()),
-    "create_webhook": lambda api: api.create_webhook("https://hooks.example.org/", ["round.*"]),
-    "delete_webhook": lambda api: api.delete_webhook(1),
-    "list_deliveries": lambda api: list(api.deliveries(1)),
-    "replay_delivery": lambda api: api.replay_delivery(1, 2),
     "create_ticket": lambda api: api.dashboard_ticket(),
 }
 

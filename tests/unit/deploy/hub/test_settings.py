@@ -8,12 +8,15 @@ import pytest
 
 from collegium.common.database.engine import open_engine
 from contracts.errors import ProtocolError
+from contracts.versions import HUB_SETTINGS
 from deploy.hub.settings_file import initial_settings, render_settings_file, render_settings_page
 from deploy.hub.units import render_units
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings, SettingsError, build_settings, load_settings
 from tests.support.paths import REPOSITORY
 from tests.support.programs import require_program
+
+SCHEMA = f'schema = "{HUB_SETTINGS.tag}"'
 
 
 @pytest.fixture
@@ -25,7 +28,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_windows_file_is_read_and_paths_are_relative_to_it(config: Path) -> None:
-    config.write_bytes('\ufeffport = 81\r\nrelayer_key_file = "schlüssel/a b"\r\n'.encode())
+    config.write_bytes(f'\ufeffport = 81\r\nrelayer_key_file = "schlüssel/a b"\r\n{SCHEMA}\r\n'.encode())
     settings = load_settings()
     assert (settings.port, settings.relayer_key_file) == (81, config.parent / "schlüssel" / "a b")
     assert settings.artifact_folder == config.parent / "artifacts"
@@ -36,7 +39,7 @@ def test_windows_file_is_read_and_paths_are_relative_to_it(config: Path) -> None
 
 
 def test_environment_overrides_the_file(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    config.write_text('port = 81\nartifact_folder = "there"')
+    config.write_text(f'port = 81\nartifact_folder = "there"\n{SCHEMA}')
     monkeypatch.setenv("COLLEGIUM_PORT", "82")
     monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", "here")
     assert (load_settings().port, load_settings().artifact_folder) == (82, Path("here"))
@@ -54,7 +57,7 @@ def test_environment_overrides_the_file(config: Path, monkeypatch: pytest.Monkey
 )
 def test_invalid_setting_is_named(config: Path, text: str | None, expected: str) -> None:
     if text is not None:
-        config.write_text(text)
+        config.write_text(f"{text}\n{SCHEMA}")
     with pytest.raises((ProtocolError, SettingsError), match=expected) as raised:
         load_settings()
     assert "secret" not in str(raised.value)

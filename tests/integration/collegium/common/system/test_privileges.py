@@ -41,6 +41,7 @@ from collegium.common.system.setup import SystemSetupError
 from collegium.verify.artifact_source import open_source
 from collegium.verify.errors import ArtifactSourceError
 from contracts.digests import sha256_digest
+from contracts.versions import HUB_SETTINGS
 from deploy.hub import backup, database_dump, folders
 from deploy.node import setup as node_setup
 from deploy.node import units
@@ -365,7 +366,8 @@ def test_root_does_not_send_a_secret_file_as_a_token(
     root_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = write(
-        root_folder / "roots/hub.toml", f'user = "{USER.pw_name}"\ntoken_folder = "{root_folder / "users"}"'
+        root_folder / "roots/hub.toml",
+        f'schema = "{HUB_SETTINGS.tag}"\nuser = "{USER.pw_name}"\ntoken_folder = "{root_folder / "users"}"',
     )
     monkeypatch.setenv("COLLEGIUM_CONFIG", str(config))
     link(root_folder / "users/admin", root_folder / "secret")

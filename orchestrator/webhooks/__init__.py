@@ -1,1 +1,0 @@
-"""Webhooks, following the Standard Webhooks specification."""
