@@ -41,7 +41,6 @@ CATALOG = {
     "task": CommandInfo(_ADMINS, "List, pause and cancel tasks; follow rounds; fetch artifacts.", "hub"),
     "models": CommandInfo(_ADMINS, "Download models and study reports; manage task templates.", "hub"),
     "verify": CommandInfo(_VALIDATORS, "Recompute a task from the chain and its artifacts."),
-    "verdicts": CommandInfo(_VALIDATORS, "Check and count validators' signed verdicts."),
     "audit": CommandInfo(_VALIDATORS, "Export the hub's audit log and verify its integrity.", "hub"),
 }
 """The commands of this distribution, in the order in which the help lists them."""

@@ -1,6 +1,8 @@
 """``collegium verify``: recomputes a task from the chain and its artifacts, and reports mismatches."""
 
+import os
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, NoReturn
 
@@ -8,21 +10,13 @@ import typer
 from click.core import ParameterSource
 from eth_utils.address import is_address
 
-from collegium.common.chain.key_file import read_key
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import JsonOption
+from collegium.common.notifications.destinations import Destination
 from collegium.common.system.text_file import read_text
 from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
-from collegium.verify.command import (
-    DeploymentOption,
-    RpcUrlsOption,
-    TaskOption,
-    TimeoutOption,
-    no_verdict_on_error,
-    read_token,
-    time_limit,
-)
+from collegium.verify.command import no_verdict_on_error, read_token, time_limit
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.evidence import verify_bundle, verify_bundle_offline
 from collegium.verify.rendering import print_log_line, print_verdict
@@ -30,7 +24,6 @@ from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
 from collegium.verify.watch.folder import open_folder
 from collegium.verify.watch.watcher import WatchConfig, Watcher
-from collegium.verify.watch.webhook import Webhook
 from contracts.protocol.deployment import Deployment
 
 app = typer.Typer(
@@ -38,6 +31,20 @@ app = typer.Typer(
     add_completion=False,
     pretty_exceptions_show_locals=False,
 )
+
+TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
+RpcUrlsOption = Annotated[
+    list[str],
+    typer.Option(
+        envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL. Repeat it to require that several agree."
+    ),
+]
+DeploymentOption = Annotated[
+    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
+]
+TimeoutOption = Annotated[
+    float, typer.Option(min=1, max=1e6, help="The time limit of one check, in seconds.")
+]
 
 _WATCHING = "With --watch"
 _watch_option = partial(typer.Option, rich_help_panel=_WATCHING)
@@ -81,12 +88,12 @@ def verify(
     as_json: JsonOption = False,
     facts: Annotated[bool, typer.Option("--facts", help="List every fact that agrees.")] = False,
     watch: Annotated[
-        bool, typer.Option("--watch", help="Keep running, and sign a verdict on each round.")
+        bool, typer.Option("--watch", help="Keep running, and verify each round as it closes.")
     ] = False,
-    folder: Annotated[Path | None, _watch_option(help="Where verdicts and metrics are written.")] = None,
-    key_file: Annotated[Path | None, _watch_option(help="The key that signs verdicts.")] = None,
-    webhook_url: Annotated[
-        str | None, _watch_option(envvar="COLLEGIUM_VERIFY_WEBHOOK_URL", help="Where alerts are posted.")
+    folder: Annotated[Path | None, _watch_option(help="Where status and metrics are written.")] = None,
+    notify: Annotated[
+        str | None,
+        _watch_option(envvar="COLLEGIUM_VERIFY_NOTIFY", help="An Apprise URL that receives the alerts."),
     ] = None,
     confirmations: Annotated[int, _watch_option(min=0, help="Ignore this many of the latest blocks.")] = 12,
     interval_s: Annotated[int, _watch_option(min=1, max=86_400, help="Seconds between checks.")] = 30,
@@ -132,20 +139,33 @@ def verify(
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
             _end_with(verdict, as_json)
-        # Without pinned signers, an endpoint could make the validator sign a model that it forged.
-        if folder is None or key_file is None or known is None or as_json or facts:
-            raise InvalidInputError(
-                "--watch needs --folder, --key-file and --signers, and takes no --json or --facts"
-            )
+        # Without pinned signers, an endpoint could show a model that it forged, and raise no alert.
+        if folder is None or known is None or as_json or facts:
+            raise InvalidInputError("--watch needs --folder and --signers, and takes no --json or --facts")
         if at.has_builtin_chain and confirmations:
             raise InvalidInputError(
                 "a hub's built-in chain adds no blocks while idle: pass --confirmations 0"
             )
         config = WatchConfig(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
-        webhook = Webhook(webhook_url) if webhook_url else None
-        with open_folder(folder, at, task, read_key(key_file)) as opened:
-            watcher = Watcher(config, opened, webhook, print_log_line)
+        destination = _load_destination(notify)
+        with open_folder(folder, at, task) as opened:
+            watcher = Watcher(config, opened, destination, print_log_line)
             raise typer.Exit(watcher.run(interval_s, once=once, exit_on_wrong=exit_on_wrong))
+
+
+def _load_destination(url: str | None) -> Destination | None:
+    # Ignoring it would silently end a validator's alerts.
+    if "COLLEGIUM_VERIFY_WEBHOOK_URL" in os.environ:
+        raise InvalidInputError(
+            "replace COLLEGIUM_VERIFY_WEBHOOK_URL with COLLEGIUM_VERIFY_NOTIFY, an Apprise URL"
+        )
+    if not url:
+        return None
+    if "://" not in url:
+        raise InvalidInputError("--notify takes an Apprise URL, such as jsons://HOST/PATH")
+    if find_spec("apprise") is None:
+        raise InvalidInputError("--notify needs Apprise: install collegium[verify]")
+    return Destination(url, 1)
 
 
 def _end_with(verdict: Verdict, as_json: bool) -> NoReturn:

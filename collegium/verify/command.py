@@ -1,4 +1,4 @@
-"""Options, input files, time limit and error handling shared by the verifier's commands."""
+"""The time limit, error handling and token file of the verifier's command."""
 
 import signal
 import traceback
@@ -6,31 +6,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import FrameType
-from typing import Annotated
 
 import typer
 
-from collegium.common.chain.key_file import ChainKeyError
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.system.text_file import read_text
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
 from collegium.verify.rendering import print_no_verdict
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import OtherContractVersionError
-
-TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
-RpcUrlsOption = Annotated[
-    list[str],
-    typer.Option(
-        envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL. Repeat it to require that several agree."
-    ),
-]
-DeploymentOption = Annotated[
-    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
-]
-TimeoutOption = Annotated[
-    float, typer.Option(min=1, max=1e6, help="The time limit of one check, in seconds.")
-]
 
 _ALARM_AGAIN_S = 5.0
 
@@ -46,7 +30,7 @@ def no_verdict_on_error(as_json: bool) -> Iterator[None]:
         print_no_verdict(str(error), as_json, "timed_out")
         raise typer.Exit(ExitCode.TIMED_OUT) from error
     except BaseException as error:
-        if isinstance(error, (*NO_VERDICT_ERRORS, ProtocolError, ChainKeyError, OSError)):
+        if isinstance(error, (*NO_VERDICT_ERRORS, ProtocolError, OSError)):
             text = str(error)
         elif isinstance(error, KeyboardInterrupt):
             text = "interrupted"

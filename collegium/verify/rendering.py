@@ -22,7 +22,9 @@ def print_verdict(verdict: Verdict, as_json: bool) -> None:
     if as_json:
         print_json(_envelope(verdict))
     else:
-        print_line(Console(), format_heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
+        _print_line(
+            Console(), _format_heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold"
+        )
         for fact in verdict.facts:
             typer.echo(sanitize_line(f"agrees: {fact}"))
         Console().print(_table(verdict))
@@ -57,7 +59,7 @@ def _table(verdict: Verdict) -> Table:
     return table
 
 
-def format_heading(task: int, block: int, block_time_unix_s: int) -> str:
+def _format_heading(task: int, block: int, block_time_unix_s: int) -> str:
     """Return the heading that names the verified block and its age.
 
     Args:
@@ -83,29 +85,29 @@ def _print_result(verdict: Verdict, console: Console) -> None:
         if view.phase is Phase.FINAL and not view.is_voided
     }
     if models:
-        print_line(console, "the model after each final round, by its file's SHA-256:")
+        _print_line(console, "the model after each final round, by its file's SHA-256:")
     for number, digest in models.items():
-        print_line(console, f"{number:>5}  {digest.removeprefix('0x')}")
+        _print_line(console, f"{number:>5}  {digest.removeprefix('0x')}")
     for note in verdict.notes:
-        print_line(console, f"not checked: {note}", "yellow")
-    print_line(console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages")
+        _print_line(console, f"not checked: {note}", "yellow")
+    _print_line(console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages")
     if verdict.is_offline:
-        print_line(
+        _print_line(
             console, "OFFLINE: all data comes from the bundle; none was compared with a chain", "yellow"
         )
     if log := verdict.audit_log:
-        print_line(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them match anchors")
+        _print_line(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them match anchors")
     pinned = " and ".join(verdict.pinned) or "nothing, so all keys come from the endpoint (see --signers)"
-    print_line(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
+    _print_line(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
     agree = f"{verdict.facts_compared} facts agree{unchecked}"
     if verdict.wrong is None and verdict.condition:
-        print_line(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
+        _print_line(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
     elif verdict.wrong is None:
-        print_line(console, f"ok: {agree}", "green")
+        _print_line(console, f"ok: {agree}", "green")
     else:
-        print_line(console, f"WRONG: {verdict.wrong.message}", "bold red")
-        print_line(console, f"suspect {verdict.wrong.suspect.advice}")
+        _print_line(console, f"WRONG: {verdict.wrong.message}", "bold red")
+        _print_line(console, f"suspect {verdict.wrong.suspect.advice}")
 
 
 def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
@@ -118,10 +120,10 @@ def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
     """
     if as_json:
         print_json({"ok": False, "error": {"code": code, "message": reason}})
-    print_line(Console(stderr=True), f"no verdict: {reason}", "red")
+    _print_line(Console(stderr=True), f"no verdict: {reason}", "red")
 
 
-def print_line(console: Console, message: str, style: str = "default") -> None:
+def _print_line(console: Console, message: str, style: str = "default") -> None:
     """Print one line with control characters replaced by dots, since a hostile endpoint may supply the text.
 
     Args:

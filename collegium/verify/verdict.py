@@ -83,7 +83,7 @@ def format_fact(fact: str, round_number: int | None, node: str | None) -> str:
 
 
 class Checkpoint(_Part):
-    """A task's model after a round, and the block that closed the round. Validators sign these."""
+    """A task's model after a round, and the block that closed the round."""
 
     round: int
     block: int

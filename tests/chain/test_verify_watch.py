@@ -1,11 +1,9 @@
-"""``collegium verify --watch`` and ``collegium verdicts``, among hostile endpoints, stores and forgers."""
+"""``collegium verify --watch``, among hostile endpoints and stores."""
 
 import json
 import os
 import re
 import shlex
-import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,36 +15,34 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
-from collegium.common.system.files import atomic_write
-from collegium.verify import cache, cli, verdicts_cli
+from collegium.common.notifications.destinations import Destination
+from collegium.verify import cache, cli
 from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
 from collegium.verify.artifact_source import FolderSource
 from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.errors import InvalidInputError
-from collegium.verify.signed_verdict import SignedVerdict
+from collegium.verify.verdict import Checkpoint
 from collegium.verify.watch import folder
+from collegium.verify.watch.status import WatchStatus
 from collegium.verify.watch.watcher import REVERIFY_INTERVAL_S, WatchConfig, Watcher
-from collegium.verify.watch.webhook import Webhook
 from contracts.adapter.manifest import Buffer
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.events import Approved
-from contracts.protocol.governance_actions import CreateTask, Pause, VoidRound
+from contracts.protocol.governance_actions import CreateTask, VoidRound
 from contracts.protocol.signatures import derive_address
-from tests.chain.anvil import RICH_KEYS, running_anvil
+from tests.chain.anvil import running_anvil
 from tests.chain.driver import APPEAL_S, COUNCIL_LINE, ChainDriver, RoundScript
 from tests.chain.mutations import with_events
 from tests.chain.provider import InjectedRpcError, Provider, running_provider, tampering_proxy
-from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
+from tests.chain.test_validators_document import DOCUMENT
 from tests.chain.test_verify import PINNED, changed, find_wrong_fact, read_facts
 from tests.chain.test_verify_endpoint import endpoint
 
-KEY, OTHER_KEY = RICH_KEYS
-VALIDATOR, OTHER = map(derive_address, RICH_KEYS)
 TASK = 1
 NOW = int(time.time())
 DEAD = "http://127.0.0.1:1"
 SOURCES = "--task 1 --deployment deployment.json"
-WATCH = f"{SOURCES} --watch --signers signers.txt --key-file validator.key --folder watch --confirmations 0"
+WATCH = f"{SOURCES} --watch --signers signers.txt --folder watch --confirmations 0"
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +63,6 @@ def driver(one_round: ChainDriver, tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", str(one_round.artifacts))
     Path("deployment.json").write_bytes(one_round.deployment.to_json())
     Path("signers.txt").write_text(COUNCIL_LINE)
-    atomic_write(Path("validator.key"), KEY.encode(), is_private=True)
     snapshot = one_round.rpc("evm_snapshot")
     yield one_round
     one_round.rpc("evm_revert", snapshot)
@@ -78,21 +73,20 @@ def play(driver: ChainDriver, **script: Any) -> None:
 
 
 @contextmanager
-def watching(driver: ChainDriver, webhook_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
+def watching(driver: ChainDriver, notify_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
     source, at = FolderSource(driver.artifacts), driver.deployment
     watched = WatchConfig([driver.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * REVERIFY_INTERVAL_S, 60)
-    with folder.open_folder(Path("watch"), at, TASK, KEY) as opened:
-        yield Watcher(
-            replace(watched, **changes), opened, Webhook(webhook_url) if webhook_url else None, print
-        )
+    with folder.open_folder(Path("watch"), at, TASK) as opened:
+        destination = Destination(notify_url.replace("http", "json"), 1) if notify_url else None
+        yield Watcher(replace(watched, **changes), opened, destination, print)
 
 
 def check(driver: ChainDriver, status: int = 200, **changes: Any) -> list[str]:
-    """Run one check of a new watcher, and return the kinds of the alerts that it posts."""
+    """Run one check of a new watcher, and return the kinds of the alerts that it sends."""
     kinds = []
 
     def take(body: bytes) -> tuple[int, bytes]:
-        kinds.append(json.loads(body)["kind"])
+        kinds.extend(re.findall(r"^task 1, (\w+):", json.loads(body)["message"], re.M))
         return status, b""
 
     with endpoint(take) as url, watching(driver, url, **changes) as watcher:
@@ -100,8 +94,8 @@ def check(driver: ChainDriver, status: int = 200, **changes: Any) -> list[str]:
     return kinds
 
 
-def signed(where: str = "verdicts") -> list[SignedVerdict]:
-    return [SignedVerdict.read(file) for file in sorted(Path("watch", where).iterdir())]
+def verified() -> list[Checkpoint]:
+    return WatchStatus.model_validate_json(Path("watch/status.json").read_bytes()).verified
 
 
 def metric(name: str, suspect: str | None = None) -> float:
@@ -114,13 +108,9 @@ def metric(name: str, suspect: str | None = None) -> float:
     return value
 
 
-def count(more: str = "") -> Any:
-    return CliRunner().invoke(
-        verdicts_cli.app, f"{SOURCES} --folder watch/verdicts --validator {VALIDATOR} {more}"
-    )
-
-
-def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(driver: ChainDriver) -> None:
+def test_a_round_is_verified_when_confirmed_and_not_fetched_again_after_a_restart(
+    driver: ChainDriver,
+) -> None:
     fetched = []
 
     class Counting(FolderSource):
@@ -136,7 +126,7 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
         play(driver)
         closing = driver.rpc("eth_getBlockByNumber", "latest", False)
         watcher.check(NOW)
-        assert (len(signed()), len(fetched)) == (1, 1)
+        assert (len(verified()), len(fetched)) == (1, 1)
         driver.anvil.mine()
         watcher.check(NOW)
         # The spec twice; the parent, two adapters, their reports and the aggregate.
@@ -146,38 +136,32 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
         assert (metric("rounds"), metric("outage")) == (2, 0)
         watcher.check(NOW + 10 * REVERIFY_INTERVAL_S)
         assert "stalled" in str(watcher.status.outage)
-    last = signed()[1]
-    assert (last.result, last.block, last.block_hash) == ("ok", int(closing["number"], 16), closing["hash"])
+    last = verified()[1]
+    assert (last.block, last.block_hash) == (int(closing["number"], 16), closing["hash"])
     assert last.model_digest == driver.view(TASK, 2).aggregate_digest
 
 
-def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wrong(
+def test_a_reorganisation_and_a_wrong_round_raise_alerts(
     driver: ChainDriver,
 ) -> None:
     snapshot = driver.rpc("evm_snapshot")
     play(driver)
     with watching(driver, DEAD) as watcher:
         watcher.check(NOW)
-        first, second = signed()
+        first, _ = verified()
         driver.rpc("evm_revert", snapshot)
         play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
         watcher.check(NOW)
-    assert signed("withdrawn") == [second]
-    assert (signed()[0], signed()[1].result) == (first, "wrong")
+    assert verified() == [first]
     assert check(driver, rpc_urls=[DEAD]) == ["reorganisation", "wrong", "outage"]
     assert (metric("wrong", "node"), metric("reorganisations_total"), metric("rounds")) == (1, 1, 1)
     result = CliRunner().invoke(cli.app, f"{WATCH} --exit-on-wrong")
     assert result.exit_code == 1
     assert re.search("WRONG: round 2:.*aggregate.*quorum", result.stdout)
-    driver.request_round(TASK)
-    driver.execute_action(Pause(task=TASK))
-    result = count("--round 3")
-    assert result.exit_code == 1
-    assert re.search(r"WRONG: .*round 2 .*\bwrong\b", result.stdout)
 
 
 @pytest.mark.parametrize("saw_forgery", [True, False])
-def test_signing_resumes_after_a_forged_round_is_voided(driver: ChainDriver, saw_forgery: bool) -> None:
+def test_the_alert_clears_after_a_forged_round_is_voided(driver: ChainDriver, saw_forgery: bool) -> None:
     play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
     if saw_forgery:
         assert check(driver) == ["wrong"]
@@ -185,15 +169,10 @@ def test_signing_resumes_after_a_forged_round_is_voided(driver: ChainDriver, saw
     play(driver)
 
     assert check(driver) == ["ok"] * saw_forgery
-    assert [(each.round, each.result) for each in signed()] == [
-        (1, "ok"),
-        *[(2, "wrong")] * saw_forgery,
-        (3, "ok"),
-    ]
-    assert [count(f"--round {number}").exit_code for number in (2, 3)] == [1, 0]
+    assert [each.round for each in verified()] == [1, 3]
 
 
-def test_forged_second_close_after_a_wrong_round_is_not_signed(driver: ChainDriver) -> None:
+def test_forged_second_close_after_a_wrong_round_does_not_count(driver: ChainDriver) -> None:
     play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
 
     def closes_round_1(request: dict[str, Any], result: Any) -> Any:
@@ -203,10 +182,10 @@ def test_forged_second_close_after_a_wrong_round_is_not_signed(driver: ChainDriv
 
     with tampering_proxy(driver.anvil.rpc_url, closes_round_1) as url:
         assert check(driver, rpc_urls=[url]) == ["wrong"]
-    assert [each.model_digest for each in signed()] == [driver.view(TASK, 1).aggregate_digest]
+    assert [each.model_digest for each in verified()] == [driver.view(TASK, 1).aggregate_digest]
 
 
-def test_bad_store_prevents_signing_and_alerts_are_retried(driver: ChainDriver) -> None:
+def test_bad_store_prevents_verification_and_alerts_are_retried(driver: ChainDriver) -> None:
     adapter = driver.path(driver.view(TASK, 1).proposals[0].adapter_digest)
     with changed(adapter, None):
         assert check(driver, status=500) == ["outage"]
@@ -214,11 +193,11 @@ def test_bad_store_prevents_signing_and_alerts_are_retried(driver: ChainDriver) 
     with changed(adapter, b"other bytes"):
         assert check(driver) == ["outage", "wrong"]
         assert check(driver) == []
-    assert (signed(), metric("wrong", "store")) == ([], 1)
+    assert (verified(), metric("wrong", "store")) == ([], 1)
     assert check(driver) == ["ok"]
     # An endpoint that is behind is no reorganisation.
     assert check(driver, confirmations=1) == ["outage"]
-    assert len(signed()) == 1
+    assert len(verified()) == 1
 
 
 def test_watcher_survives_an_outage_with_backoff(driver: ChainDriver) -> None:
@@ -240,14 +219,12 @@ def test_watcher_survives_an_outage_with_backoff(driver: ChainDriver) -> None:
         pytest.raises(KeyboardInterrupt),
     ):
         watcher.run(1, once=False, exit_on_wrong=True, wait=wait)
-    assert (waits, len(signed())) == ([2, 4, 8, 8, 1], 1)
+    assert (waits, len(verified())) == ([2, 4, 8, 8, 1], 1)
 
 
-def test_lying_endpoint_cannot_withdraw_a_verdict(
-    driver: ChainDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lying_endpoint_cannot_undo_a_verified_round(driver: ChainDriver) -> None:
     check(driver)
-    (verdict,) = signed()
+    (verdict,) = verified()
 
     def events_cut(request: dict[str, Any], result: Any) -> Any:
         return result[:-10] if request["method"] == "eth_getLogs" else result
@@ -267,12 +244,10 @@ def test_lying_endpoint_cannot_withdraw_a_verdict(
     ):
         with tampering_proxy(honest, lie) as url:
             assert check(driver, rpc_urls=[url, *others]) == [kind], lie
-        assert (signed(), metric("wrong", "endpoint")) == ([verdict], kind == "wrong")
-    # A single endpoint can fake reorganisations, but must not be able to fill the disk that way.
-    monkeypatch.setattr(folder, "MAX_WITHDRAWN", 0)
+        assert (verified(), metric("wrong", "endpoint")) == ([verdict], kind == "wrong")
+    # A single endpoint can fake a reorganisation, but not silently.
     with tampering_proxy(honest, other_hash) as url:
-        assert check(driver, rpc_urls=[url]) == ["outage"]
-    assert signed() == [verdict]
+        assert check(driver, rpc_urls=[url]) == ["reorganisation", "ok"]
 
 
 def test_a_broken_spec_that_nobody_signed_accuses_no_node(driver: ChainDriver) -> None:
@@ -298,30 +273,10 @@ def test_a_model_that_hidden_attestations_could_change_does_not_pass(driver: Cha
     assert (result.exit_code, envelope["ok"], envelope["error"]["code"]) == (3, False, "unconfirmed")
     # Nor does a later round that has this model and nobody's signature.
     play(driver, silent_proposers=frozenset(driver.nodes))
-    assert (check(driver), len(signed())) == (["outage"], 1)
+    assert (check(driver), len(verified())) == (["outage"], 1)
     with tampering_proxy(driver.anvil.rpc_url, lambda request, result: result) as second:
-        assert (check(driver, rpc_urls=[driver.anvil.rpc_url, second]), len(signed())) == (["ok"], 3)
-    assert (check(driver), len(signed())) == (["outage"], 3)
-
-
-def test_an_endpoint_cannot_pass_an_older_model_by_a_later_verdict(driver: ChainDriver) -> None:
-    snapshot = driver.rpc("evm_snapshot")
-    play(driver)
-    check(driver)
-    driver.rpc("evm_revert", snapshot)
-    result = count()
-    assert (result.exit_code, "after round 1" in result.stderr) == (2, True), result.output
-    assert count("--round 1").exit_code == 0
-
-
-def test_no_second_verdict_is_signed_for_one_block(driver: ChainDriver) -> None:
-    check(driver)
-    other = signed()[0].model_copy(update={"model_digest": ZERO_DIGEST})
-    (file,) = Path("watch/verdicts").iterdir()
-    file.write_bytes(other.to_file(KEY))
-    assert "WRONG" in count().stdout
-    file.rename(Path("watch/withdrawn", file.name))
-    assert (check(driver), signed()) == (["wrong"], [])
+        assert (check(driver, rpc_urls=[driver.anvil.rpc_url, second]), len(verified())) == (["ok"], 3)
+    assert (check(driver), len(verified())) == (["outage"], 3)
 
 
 def test_cache_hits_only_for_identical_inputs(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -349,81 +304,31 @@ def test_cache_hits_only_for_identical_inputs(driver: ChainDriver, monkeypatch: 
                 aggregate(*inputs)
 
 
-def test_forged_copied_and_foreign_verdicts_do_not_count(driver: ChainDriver) -> None:
-    check(driver)
-    (mine,) = signed()
-    theirs = mine.model_copy(update={"validator": OTHER})
-    good, outsider = theirs.to_file(OTHER_KEY), driver.nodes[0]
-    elsewhere = {"chain": 5, "contract": OTHER, "task": 2, "round": 2, "block_hash": ZERO_DIGEST}
-    forged = [
-        *(theirs.model_copy(update={name: to}).to_file(OTHER_KEY) for name, to in elsewhere.items()),
-        mine.model_copy(update={"validator": outsider, "result": "wrong"}).to_file(
-            driver.account_keys[outsider].hex()
-        ),
-        theirs.to_file(KEY),
-        good.replace(b"result: ok", b"result: wrong"),
-        good.replace(b"result: ok", b"result: wrong\nresult: ok"),
-        good[:-1] + b" " * 2000 + b"\nresult: wrong",
-        good[:-20],
-        b"\xff\x1b[2J\n" * 9,
-        b"",
-    ]
-    for number, data in enumerate([*forged, mine.to_file(KEY)]):
-        Path(f"watch/verdicts/{number}").write_bytes(data)
-    os.mkfifo("watch/verdicts/pipe")
-    Path("watch/verdicts/endless\nok").symlink_to("/dev/zero")
-    result = count(f"--round 1 --validator {OTHER} --validator {VALIDATOR.lower()}")
-    assert (result.exit_code, result.stdout.count("not counted")) == (2, len(forged) + 2), result.output
-    assert "1 of 2" in result.stderr
-    assert "\nok" not in result.stdout
-    assert count(f"--round 1 --validator {OTHER} --at-least 1").exit_code == 0
-    Path("watch/verdicts/good").write_bytes(good)
-    assert "ok: 2 of 2" in count(f"--round 1 --validator {OTHER}").stdout
-
-
 def test_bad_input_is_refused(driver: ChainDriver) -> None:
-    atomic_write(Path("zero.key"), ZERO_DIGEST.encode(), is_private=True)
     for arguments, fragment in (
         (f"{WATCH} --rpc-url {DEAD}", "nobody is accused"),
         (f"{WATCH} --task 2", "another task"),
-        (f"{WATCH} --key-file nothing", "key file nothing"),
-        (f"{WATCH} --key-file zero.key", "invalid private key"),
-        (f"{WATCH} --webhook-url secret", "http(s) URL"),
+        (f"{WATCH} --notify secret", "Apprise URL"),
         (WATCH.replace("--signers signers.txt", ""), "--watch needs"),
         (SOURCES, "--once needs --watch"),
     ):
         result = CliRunner().invoke(cli.app, f"{arguments} --once")
         assert (result.exit_code, fragment in result.output) == (2, True), result.output
         assert "Traceback" not in result.output
+    result = CliRunner().invoke(cli.app, f"{WATCH} --once", env={"COLLEGIUM_VERIFY_WEBHOOK_URL": DEAD})
+    assert (result.exit_code, "COLLEGIUM_VERIFY_WEBHOOK_URL" in result.output) == (2, True)
     with watching(driver), pytest.raises(InvalidInputError, match="another watcher"), watching(driver):
         pass
 
 
-def test_the_documents_examples_work(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
-    key, watch, collect, by_hand = re.findall(r"^```bash\n(.*?)^```$", DOCUMENT.read_text(), re.M | re.S)
-    monkeypatch.setenv("PATH", f"{FOUNDRY}:{os.environ['PATH']}")
+def test_the_documents_example_works(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    (watch,) = re.findall(r"^```bash\n(.*?)^```$", DOCUMENT.read_text(), re.M | re.S)
     monkeypatch.setenv("ETH_RPC_URL", driver.anvil.rpc_url)
     monkeypatch.setenv("ARTIFACTS", str(driver.artifacts))
-
-    def bash(block: str) -> int:
-        return subprocess.run(["bash", "-euc", block], timeout=60, check=False).returncode
-
-    def arguments(block: str) -> list[str]:
-        return shlex.split(os.path.expandvars(block.replace("\\\n", "")))[2:]
-
-    Path("validator.key").unlink()
-    assert bash(key) == 0
     driver.anvil.mine(12)
-    result = CliRunner().invoke(cli.app, [*arguments(watch), "--once"])
-    assert result.exit_code == 0, result.output
-    monkeypatch.setenv("VALIDATOR", re.findall(r" as (0x\w+)", result.stdout)[0])
-    (file,) = Path(shutil.copytree("watch/verdicts", "collected")).iterdir()
-    result = CliRunner().invoke(verdicts_cli.app, arguments(collect))
-    assert re.search(f"ok: .*round 1 .*{driver.view(TASK, 1).aggregate_digest}", result.stdout)
-    monkeypatch.setenv("FILE", str(file))
-    assert bash(by_hand) == 0
-    file.write_text(file.read_text().replace("task: 1", "task: 2"))
-    assert bash(by_hand) != 0
+    arguments = shlex.split(os.path.expandvars(watch.replace("\\\n", "")))[2:]
+    result = CliRunner().invoke(cli.app, [*arguments, "--once"])
+    assert (result.exit_code, len(verified())) == (0, 1), result.output
 
 
 @contextmanager
@@ -474,7 +379,7 @@ def test_old_chain_with_pruned_state_is_searched_once(
             provider.requests_by_method.clear()
             watcher.check(now_unix_s)
             assert watcher.status.ok
-            assert watcher.status.verified_rounds == 1
+            assert len(watcher.status.verified) == 1
             assert 0 < provider.requests_by_method["eth_getLogs"] <= limit
 
 
@@ -486,4 +391,4 @@ def test_a_deleted_refused_proposal_raises_no_alert(driver: ChainDriver) -> None
     driver.anvil.mine()
     driver.path(refused.adapter_digest).unlink()
     assert check(driver) == []
-    assert [each.result for each in signed()] == ["ok", "ok"]
+    assert len(verified()) == 2

@@ -14,7 +14,7 @@ class ExitCode(IntEnum):
     """A policy, the hub, the chain or the user refused the operation."""
     TIMED_OUT = 4
 
-    # Aliases for `collegium verify` and `collegium verdicts`, whose exit code is a verdict.
+    # Aliases for `collegium verify`, whose exit code is a verdict.
     WRONG_FACT = 1
     """Verification found a mismatch."""
     NO_VERDICT = 2

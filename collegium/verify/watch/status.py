@@ -4,13 +4,13 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict
 
-from collegium.verify.verdict import Suspect, WrongFact
+from collegium.verify.verdict import Checkpoint, Suspect, WrongFact
 from contracts.sanitize import sanitize_line, truncate_middle
 
 AlertKind = Literal["wrong", "outage", "reorganisation", "ok"]
 
 
-class Alert(BaseModel):
+class WatchAlert(BaseModel):
     """A notification for the validator's operator."""
 
     kind: AlertKind
@@ -18,7 +18,7 @@ class Alert(BaseModel):
     text: str
 
 
-class Status(BaseModel):
+class WatchStatus(BaseModel):
     """The watcher's state between checks.
 
     ``wrong`` and ``outage`` are separate, so that a liar cannot clear the alarm by going offline.
@@ -29,21 +29,21 @@ class Status(BaseModel):
     chain: int
     contract: str
     task: int
-    validator: str
     checked_unix_s: int = 0
     block_time_unix_s: int = 0
-    verified_rounds: int = 0
+    verified: list[Checkpoint] = []
+    """The closed rounds that were found correct, in order. Losing one is a reorganisation."""
     reorganisations: int = 0
     wrong: WrongFact | None = None
     outage: str | None = None
-    unsent: list[Alert] = []
+    unsent: list[WatchAlert] = []
 
     @property
     def ok(self) -> bool:
         """Whether the watcher's last verification completed, and no mismatch is recorded."""
         return self.wrong is None and self.outage is None
 
-    def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[Alert]:
+    def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[WatchAlert]:
         """Record the outcome of verifying the task, and return alerts for what changed.
 
         A new mismatch, a new outage and a recovery each create an alert, which is also added to ``unsent``.
@@ -62,14 +62,16 @@ class Status(BaseModel):
         self.wrong, self.outage = wrong, outage
         return alerts
 
-    def alert(self, kind: AlertKind, text: str) -> Alert:
-        """Create an alert, add it to ``unsent`` for webhook delivery, and return it.
+    def alert(self, kind: AlertKind, text: str) -> WatchAlert:
+        """Create an alert, add it to ``unsent``, and return it.
 
         It replaces any unsent alert of the same kind, so a flood cannot displace other kinds.
         """
         # Chat programs turn text between < and > into links and mentions, and an endpoint may supply text.
         text = sanitize_line(truncate_middle(text)).replace("<", "‹")
-        alert = Alert(kind=kind, time_unix_s=self.checked_unix_s, text=f"task {self.task}, {kind}: {text}")
+        alert = WatchAlert(
+            kind=kind, time_unix_s=self.checked_unix_s, text=f"task {self.task}, {kind}: {text}"
+        )
         self.unsent = [*(each for each in self.unsent if each.kind != kind), alert]
         return alert
 
@@ -82,7 +84,7 @@ class Status(BaseModel):
             lines.append(f'collegium_verify_wrong{{{labels},suspect="{suspect}"}} {is_suspected:d}')
         for name, kind, value in (
             ("outage", "gauge", self.outage is not None),
-            ("rounds", "gauge", self.verified_rounds),
+            ("rounds", "gauge", len(self.verified)),
             ("reorganisations_total", "counter", self.reorganisations),
             ("unsent_alerts", "gauge", len(self.unsent)),
             ("check_timestamp_seconds", "gauge", self.checked_unix_s),

@@ -1,4 +1,4 @@
-"""The watcher: verifies a task when it has changed, signs what is certain, and sends alerts.
+"""The watcher: verifies a task when it has changed, and sends alerts.
 
 The watcher sees a task only through its ``Verdict`` and its number of closed rounds. It knows nothing of how
 a round is settled.
@@ -10,18 +10,17 @@ from dataclasses import dataclass
 
 from collegium.common.chain.errors import ChainError
 from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.notifications.destinations import Destination, NotifyError
 from collegium.common.system.retry import backoff_delay_s
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.checks import verify_at
 from collegium.verify.command import time_limit
-from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
+from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.errors import NO_VERDICT_ERRORS, ArtifactSourceError
-from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.signers import PinnedSigners
-from collegium.verify.verdict import MISSING, Suspect, Verdict, WrongFact
+from collegium.verify.verdict import MISSING, Checkpoint, Suspect, Verdict, WrongFact
 from collegium.verify.watch.folder import WatchFolder
-from collegium.verify.watch.webhook import Webhook
 from contracts.protocol.deployment import Deployment
 from contracts.sanitize import sanitize_line, truncate_middle
 
@@ -55,17 +54,21 @@ class Watcher:
 
     Args:
         config: What to verify.
-        folder: Holds verdicts, status and cache.
-        webhook: Where alerts are sent, if anywhere.
+        folder: Holds status and cache.
+        destination: Where alerts are sent, if anywhere.
         log: Receives one line per notable event.
     """
 
     def __init__(
-        self, config: WatchConfig, folder: WatchFolder, webhook: Webhook | None, log: Callable[[str], None]
+        self,
+        config: WatchConfig,
+        folder: WatchFolder,
+        destination: Destination | None,
+        log: Callable[[str], None],
     ) -> None:
         self._config = config
         self._folder = folder
-        self._webhook = webhook
+        self._destination = destination
         self._log = log
         self._verified_unix_s: int | None = None
         self._last_agreed: CrossCheckedChain | None = None
@@ -95,7 +98,7 @@ class Watcher:
             OSError: The state folder cannot be written.
         """
         status = self.status
-        self._log(f"watching task {status.task} as {status.validator}")
+        self._log(f"watching task {status.task}")
         failures = 0
         while True:
             self.check(int(time.time()))
@@ -104,7 +107,7 @@ class Watcher:
                 return ExitCode.WRONG_FACT
             if once:
                 self._log(
-                    f"ok: {status.verified_rounds} closed rounds"
+                    f"ok: {len(status.verified)} closed rounds"
                     if status.ok
                     else f"no verdict: {status.outage}"
                 )
@@ -114,11 +117,10 @@ class Watcher:
             wait(backoff_delay_s(failures + 1, interval_s, _MAX_INTERVALS * interval_s))
 
     def check(self, now_unix_s: int) -> None:
-        """Verify the task if it changed or is due, sign verdicts on newly closed rounds, and send alerts.
+        """Verify the task if it changed or is due, and send alerts.
 
-        Writes verdicts, status and metrics to the state folder, and withdraws verdicts that a chain
-        reorganisation made obsolete. Mismatches and outages are recorded in ``status``, not raised. Must run
-        in the main thread.
+        Writes status and metrics to the state folder. Mismatches and outages are recorded in ``status``, not
+        raised. Must run in the main thread.
 
         Raises:
             OSError: The state folder cannot be written.
@@ -130,14 +132,13 @@ class Watcher:
             with time_limit(self._config.timeout_s):
                 verdict = self._verify_if_changed(now_unix_s)
             if verdict is not None:
-                wrong = verdict.wrong or wrong
                 # Any other mismatch concerns this validator's own sources and says nothing about a round.
                 if verdict.wrong is None or verdict.wrong.suspect is Suspect.NODE:
-                    self._publish(self._to_sign(verdict))
+                    self._record(self._list_verified(verdict))
                 wrong, self._verified_unix_s = verdict.wrong, now_unix_s
                 if wrong is None and (doubted := self._doubted(verdict)):
                     outage = (
-                        f"round {doubted[0]} is right only if {verdict.condition}: it is signed when most "
+                        f"round {doubted[0]} is right only if {verdict.condition}: it counts when most "
                         "voters have built on it, or when a second --rpc-url confirms it"
                     )
             age_s = now_unix_s - status.block_time_unix_s
@@ -157,11 +158,11 @@ class Watcher:
         config = self._config
         endpoints = CrossCheckedChain(config.rpc_urls, config.deployment, config.confirmations)
         self.status.block_time_unix_s = endpoints.block_time_unix_s
-        last = max(self._folder.verdicts, key=lambda each: each.round, default=None)
+        last = self.status.verified[-1] if self.status.verified else None
         if last is not None and endpoints.block < last.block:
             raise ChainError(
                 f"an endpoint is behind: block {endpoints.block} is the newest that is confirmed, "
-                f"and the verdict on round {last.round} is of block {last.block}"
+                f"and round {last.round} was verified in block {last.block}"
             )
         since = self._verified_unix_s
         is_recent = since is not None and 0 <= now_unix_s - since < REVERIFY_INTERVAL_S
@@ -182,34 +183,15 @@ class Watcher:
         self._notes = set(verdict.notes)
         return verdict
 
-    def _to_sign(self, verdict: Verdict) -> list[SignedVerdict]:
-        """Return verdicts for the verified closed rounds, and for one that nodes signed wrongly."""
+    def _list_verified(self, verdict: Verdict) -> list[Checkpoint]:
+        """Return the closed rounds that are known to be correct."""
         agreed, doubted = range(1, len(verdict.rounds) + 1), self._doubted(verdict)
-        closed_rounds = [
-            SignedVerdict(
-                **closed.model_dump(),
-                validator=self.status.validator,
-                chain=self.status.chain,
-                contract=self.status.contract,
-                task=verdict.task,
-                result="ok" if closed.round in agreed else "wrong",
-            )
-            for closed in verdict.checkpoints
-            if closed.round in agreed or (verdict.wrong and verdict.wrong.round == closed.round)
-        ]
-        # A voided model passes unchecked, so it gets no new verdict, and keeps the one that it has.
-        blocks = {
-            (each.round, each.block_hash)
-            for each in verdict.checkpoints
-            if each.round in verdict.discarded_rounds
-        }
-        kept = [each for each in self._folder.verdicts if (each.round, each.block_hash) in blocks]
-        # Doubt is not a reorganisation, so verdicts signed earlier remain valid.
-        return kept + [
+        # A voided model passes unchecked, and a doubted one unproven. Neither is a reorganisation.
+        unproven, before = {*verdict.discarded_rounds, *doubted}, set(self.status.verified)
+        return [
             each
-            for each in closed_rounds
-            if each.round not in verdict.discarded_rounds
-            and (each.round not in doubted or each in self._folder.verdicts)
+            for each in verdict.checkpoints
+            if each.round in agreed and (each.round not in unproven or each in before)
         ]
 
     def _doubted(self, verdict: Verdict) -> range:
@@ -218,50 +200,31 @@ class Watcher:
             return range(0)
         return range(verdict.unconfirmed_rounds[0], len(verdict.rounds) + 1)
 
-    def _publish(self, verdicts: list[SignedVerdict]) -> None:
-        """Sign those of ``verdicts`` that are new, and withdraw stored verdicts that are not in the list.
-
-        Raises:
-            MismatchError: A different verdict was signed for the same block before.
-            InvalidInputError: The folder is full or damaged.
-        """
-        folder = self._folder
-        new = [each for each in verdicts if each not in folder.verdicts]
-        for verdict in new:
-            before = folder.signed_before(verdict)
-            if before is not None and before != verdict:
-                raise build_mismatch(
-                    f"the verdict for block {verdict.block_hash}",
-                    expected=f"{_summary(before)}, as was signed before",
-                    found=_summary(verdict),
-                    round_number=verdict.round,
-                )
-        if gone := folder.verdicts.keys() - set(verdicts):
-            folder.require_room()
-            self.status.reorganisations += 1
+    def _record(self, verified: list[Checkpoint]) -> None:
+        """Replace the verified rounds, and raise an alert if earlier ones are not among them."""
+        status, before = self.status, set(self.status.verified)
+        if gone := before.difference(verified):
+            status.reorganisations += 1
             rounds = ", ".join(map(str, sorted(each.round for each in gone)))
-            text = f"the endpoint shows another history; withdrew the verdicts on round {rounds}"
-            self._log(self.status.alert("reorganisation", text).text)
-            # Save the alert first: after the files have moved, a restart could not detect the reorganisation.
-            folder.save_status()
-            for verdict in gone:
-                folder.withdraw(verdict)
-        for verdict in new:
-            folder.sign(verdict)
-            self._log(f"signed round {verdict.round}: {_summary(verdict)}")
-        self.status.verified_rounds = sum(each.result == "ok" for each in verdicts)
+            text = f"the endpoint shows another history; round {rounds} is no longer as it was verified"
+            self._log(status.alert("reorganisation", text).text)
+        for each in verified:
+            if each not in before:
+                self._log(f"verified round {each.round} at block {each.block} with model {each.model_digest}")
+        status.verified = verified
 
     def _report(self, wrong: WrongFact | None, outage: str | None) -> None:
-        for alert in self.status.change_to(wrong, outage):
+        status = self.status
+        for alert in status.change_to(wrong, outage):
             self._log(alert.text)
-        if self._webhook is None:
-            self.status.unsent.clear()
-        elif self.status.unsent:
+        if self._destination is None:
+            status.unsent.clear()
+        elif status.unsent:
             self._folder.save_status()
-            if failure := self._webhook.send(self.status):
-                self._log(f"the webhook failed ({failure}); the next check tries again")
+            title = f"Collegium, validator: task {status.task} of {status.contract} on chain {status.chain}"
+            try:
+                self._destination.send(title, "\n".join(each.text for each in status.unsent))
+                status.unsent.clear()
+            except NotifyError as error:
+                self._log(f"the notification failed ({error}); the next check tries again")
         self._folder.save_status()
-
-
-def _summary(verdict: SignedVerdict) -> str:
-    return f"{verdict.result} at block {verdict.block} with model {verdict.model_digest}"

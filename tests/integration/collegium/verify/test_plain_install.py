@@ -27,7 +27,6 @@ def test_the_verifier_runs_after_a_plain_install(tmp_path: Path) -> None:
 
     output = run([bin_folder / "collegium", "verify", "--help"])
     assert "--rpc-url" in output
-    assert "--validator" in run([bin_folder / "collegium", "verdicts", "--help"])
     checked = run([bin_folder / "python", "-c", "import collegium.verify.cli, sys; print(*sys.modules)"])
     assert "collegium.verify.rounds" in checked.split()
     installed = {path.name for path in (tmp_path / "venv").glob("lib/python*/site-packages/*")}
