@@ -20,7 +20,7 @@ HEARTBEATS_FILE = "sites.json"
 SiteProblem = Literal[
     "not_connected",
     "server_unreachable",
-    "stopped",
+    "paused",
     "policy_refused",
     "model_missing",
     "failed",

@@ -44,6 +44,10 @@ def save_heartbeats(out: Path, folder: Path) -> None:
 def load_heartbeat(folder: Path, site: str) -> SiteHeartbeat | None:
     """Return a site's latest heartbeat, or None if it is missing or unreadable."""
     try:
-        return SiteHeartbeat.model_validate_json(read_untrusted_file(folder / f"{site}.json"))
+        stored = read_untrusted_file(folder / f"{site}.json")
+        # A site that was paused under 0.2.0 sends no new heartbeat before its next job.
+        return SiteHeartbeat.model_validate_json(
+            stored.replace(b'"problem":"stopped"', b'"problem":"paused"')
+        )
     except (OSError, ValidationError):
         return None

@@ -17,7 +17,7 @@ class Rule(Enum):
     POLICY_FILE = "policy_file"
     SITE = "site"
     POLICY_CHANGED = "policy_changed"
-    KILL_SWITCH = "kill_switch"
+    PAUSED = "paused"
     CLOCK = "clock"
     HOURS = "hours"
     TASKS = "tasks"
@@ -60,7 +60,7 @@ _PUBLIC_MESSAGES = {
     Rule.POLICY_FILE: "the hospital's policy is missing, unsafe or invalid, so nothing is permitted",
     Rule.SITE: "the policy belongs to another hospital",
     Rule.POLICY_CHANGED: "the policy has changed since the network approved the task",
-    Rule.KILL_SWITCH: "the hospital has stopped all work with its kill switch",
+    Rule.PAUSED: "the hospital has paused all work",
     Rule.CLOCK: "the hospital's clock was set back, so its budgets cannot be counted",
     Rule.HOURS: "the policy permits no work at this time",
     Rule.TASKS: "the hospital has not approved this task; its staff can run `collegium hospital approve`",

@@ -40,7 +40,7 @@ from tier_local.nvflare.runners.sandbox_profiles import build_site_profile, has_
 from tier_local.site.permit import Inventory, SitePolicy
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import lock_egress_log
-from tier_local.site.policy.schema import read_policy, require_kill_switch_off
+from tier_local.site.policy.schema import read_policy, require_not_paused
 from tier_local.site.scope import CLOCK_TOLERANCE_S
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.launcher import serve_launches
@@ -139,7 +139,7 @@ def _check_build_tools(hospital: HospitalSettings) -> Iterator[Check]:
 def _check_policy(hospital: HospitalSettings) -> str:
     file = hospital.policy_file
     policy = read_policy(file)
-    require_kill_switch_off(file)
+    require_not_paused(file)
     if policy.site != hospital.name:
         raise InnerRoundError(f"{file} is the policy of {policy.site}: set its `site` to {hospital.name}")
     found = f"{file} has the digest {policy.digest}"

@@ -19,7 +19,7 @@ from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.site.policy.defaults import convert_old_policy
 from tier_local.site.policy.privacy_budget import RESTORED_FILE, update_marks
-from tier_local.site.policy.schema import KILL_SWITCH_FILE, load_fields, read_policy
+from tier_local.site.policy.schema import PAUSE_FILE, load_fields, read_policy
 from tier_local.site.settings import SITE_LOG_FILE
 from tier_local.site.weights import RECOMPUTED_FOLDER
 
@@ -54,7 +54,7 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
     with open_backup(out, "hospital", file, settings.api) as backup:
         backup.add_files(settings.policy_file)
         # A restored site starts paused, because it would train on records that were withdrawn since.
-        backup.add_bytes(settings.policy_file.with_name(KILL_SWITCH_FILE), b"")
+        backup.add_bytes(settings.policy_file.with_name(PAUSE_FILE), b"")
         backup.add_entries(settings.kit, *CONFIG_FOLDERS)
         backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
         # Another CPU may round the initial adapter differently, and a running task no longer sends its file.
@@ -82,9 +82,9 @@ def _upgrade_policy(file: Path) -> None:
     except PolicyRefusalError:
         # This raises again unless the old schema was the only fault.
         policy = read_policy(file, convert_old_policy)
-        # The old schema let the policy name the kill switch. An upgrade must not end a pause.
-        old_switch = file.parent / str(load_fields(read_text(file)).get("kill_switch_file", KILL_SWITCH_FILE))
-        if os.path.lexists(old_switch) and not os.path.lexists(switch := file.with_name(KILL_SWITCH_FILE)):
+        # The old schema let the policy name the pause file. An upgrade must not end a pause.
+        old_switch = file.parent / str(load_fields(read_text(file)).get("kill_switch_file", PAUSE_FILE))
+        if os.path.lexists(old_switch) and not os.path.lexists(switch := file.with_name(PAUSE_FILE)):
             switch.touch(mode=0o600)
         replace_policy(file, policy)
         print_status(

@@ -78,7 +78,7 @@ from tier_local.site.policy.schema import (
     find_plugin_refusal,
     parse_policy,
     read_policy,
-    require_kill_switch_off,
+    require_not_paused,
 )
 from tier_local.site.policy.task_review import (
     Risk,
@@ -236,7 +236,7 @@ class Hospital:
             if not connection.is_connected:
                 problems.append("not_connected")
         try:
-            require_kill_switch_off(settings.policy_file)
+            require_not_paused(settings.policy_file)
         except PolicyRefusalError:
             problems.append("paused")
         try:

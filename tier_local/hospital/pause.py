@@ -1,4 +1,4 @@
-"""A hospital's emergency stop. It needs no valid policy or settings, no lock and no free disk block."""
+"""Pauses a hospital's site. That needs no valid policy or settings, no lock and no free disk block."""
 
 import os
 from contextlib import suppress
@@ -9,24 +9,24 @@ from collegium.common.system.files import sync_folder
 from tier_local.common.errors import InvalidInputError
 from tier_local.nvflare.provisioning.hospital import HospitalSettings
 from tier_local.nvflare.provisioning.kit import SITE_FILES_FOLDER
-from tier_local.site.policy.schema import KILL_SWITCH_FILE
+from tier_local.site.policy.schema import PAUSE_FILE
 from tier_local.site.settings import SiteFile
 
 
 def pause_site(settings_file: Path) -> None:
-    """Stop all work, even within a round. The pause survives a restart.
+    """Pause all work, even within a round. The pause survives a restart.
 
     Raises:
-        CommandError: A kill switch cannot be created.
+        CommandError: A pause file cannot be created.
     """
     failures = []
-    for switch in _find_kill_switches(settings_file):
+    for file in _find_pause_files(settings_file):
         try:
             with suppress(FileExistsError):
-                os.close(os.open(switch, os.O_CREAT | os.O_EXCL, 0o600))
-            sync_folder(switch.parent)
+                os.close(os.open(file, os.O_CREAT | os.O_EXCL, 0o600))
+            sync_folder(file.parent)
         except OSError as error:
-            failures.append(f"{switch}: {error.strerror}")
+            failures.append(f"{file}: {error.strerror}")
     if failures:
         remedy = "create the file as root, or stop the site with `systemctl stop collegium-hospital`"
         raise CommandError(
@@ -36,14 +36,14 @@ def pause_site(settings_file: Path) -> None:
 
 def resume_site(settings_file: Path) -> None:
     """Allow work again."""
-    for switch in _find_kill_switches(settings_file):
+    for file in _find_pause_files(settings_file):
         with suppress(FileNotFoundError):
-            switch.unlink()
-            sync_folder(switch.parent)
+            file.unlink()
+            sync_folder(file.parent)
 
 
-def _find_kill_switches(settings_file: Path) -> list[Path]:
-    """Return the kill switch that a running site checks, and the one for its next start, if they differ."""
+def _find_pause_files(settings_file: Path) -> list[Path]:
+    """Return the pause file that a running site checks, and the one for its next start, if they differ."""
     try:
         settings = HospitalSettings.read(settings_file)
         kit, policy_file = settings.kit, settings.policy_file
@@ -58,4 +58,4 @@ def _find_kill_switches(settings_file: Path) -> list[Path]:
         with suppress(InvalidInputError):
             folders.append(SiteFile.load(file.parent, file.stem).policy_file.parent)
     existing = dict.fromkeys(filter(os.path.exists, (*folders, policy_file.parent)))
-    return [folder / KILL_SWITCH_FILE for folder in existing or [policy_file.parent]]
+    return [folder / PAUSE_FILE for folder in existing or [policy_file.parent]]

@@ -100,10 +100,10 @@ def _load_policy(file: Path) -> "Policy":
 
 def _find_refusals(file: Path, policy: "Policy", spec: "TaskSpec") -> Iterator[PolicyRefusalError]:
     """Yield the rules that refuse training now, except those that depend on records or spent budgets."""
-    from tier_local.site.policy.schema import find_refusals, require_kill_switch_off
+    from tier_local.site.policy.schema import find_refusals, require_not_paused
 
     try:
-        require_kill_switch_off(file)
+        require_not_paused(file)
     except PolicyRefusalError as error:
         yield error
     yield from find_refusals(policy, spec, "train", time.time())

@@ -92,5 +92,5 @@ class Heartbeats:
 
 def _classify(failure: Failure) -> SiteProblem:
     if failure.rule is not None:
-        return "stopped" if failure.rule is Rule.KILL_SWITCH else "policy_refused"
+        return "paused" if failure.rule is Rule.PAUSED else "policy_refused"
     return "model_missing" if failure.is_model_missing else "failed"

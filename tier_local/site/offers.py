@@ -40,7 +40,7 @@ _PLUGINS_FOLDER = "offered-plugins"
 _REFRESH_INTERVAL_S = 30.0
 """Approvals expire and working hours end without a change to any file."""
 _RULE_CAUSES: dict[Rule, WaitCause] = {
-    Rule.KILL_SWITCH: "paused",
+    Rule.PAUSED: "paused",
     Rule.EXPIRED: "approval_expired",
     Rule.ROUNDS: "approval_expired",
     Rule.PLUGINS: "plugin_not_approved",

@@ -129,7 +129,7 @@ class SitePolicy:
             origin: The permit of the result that the site holds back for secure aggregation, if any.
 
         Raises:
-            PolicyRefusalError: A rule or the kill switch forbids the request, a budget does not suffice, or
+            PolicyRefusalError: A rule or a pause forbids the request, a budget does not suffice, or
                 the policy or egress log is unusable.
             InnerRoundError: The request does not fit its task, or the task's plugin is not installed.
             ProtocolError: The task is malformed.
@@ -202,7 +202,7 @@ class TaskPermit:
         return self._scope.require_policy()
 
     def check(self) -> None:
-        """Stop work that the policy or the kill switch now forbids. Reads them at most once per second."""
+        """Stop work that the policy or a pause now forbids. Reads them at most once per second."""
         if time.monotonic() >= self._next_check_s:
             self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
             self.read_policy()

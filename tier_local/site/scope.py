@@ -1,6 +1,6 @@
 """One request at one site: the policy that applies to it, and its rows in the egress log.
 
-The policy, the kill switch, the log and the clock are read again at every use.
+The policy, the pause file, the log and the clock are read again at every use.
 """
 
 import time
@@ -29,7 +29,7 @@ from tier_local.site.policy.schema import (
     find_privacy_gap,
     find_refusals,
     read_policy,
-    require_kill_switch_off,
+    require_not_paused,
 )
 from tier_local.site.settings import SiteFile
 
@@ -45,7 +45,7 @@ _WAIVED_RULES: dict[Purpose | None, Collection[Rule]] = {
     # An audit informs the decision about a task, so the policy need not accept the task yet.
     "audit": set(Rule) - {Rule.PLUGINS, Rule.DATASETS},
 }
-"""The results of `find_refusals` that do not count. The kill switch is not among them."""
+"""The results of `find_refusals` that do not count. A pause is not among them."""
 _WAIVED_FOR_DELIVERY = set(Rule) - {Rule.TASKS, Rule.HOURS}
 
 
@@ -142,7 +142,7 @@ class Scope:
         """Log and return per-task totals of the egress log, or None if the policy does not share them.
 
         Raises:
-            PolicyRefusalError: The kill switch is on, the task is not approved, the clock was set back, or
+            PolicyRefusalError: The site is paused, the task is not approved, the clock was set back, or
                 the policy or log is unusable.
         """
         policy = read_policy(self.settings.policy_file)
@@ -203,7 +203,7 @@ class Scope:
         return current.privacy_waived or current == dataset
 
     def _require_in_force(self, policy: Policy) -> None:
-        require_kill_switch_off(self.settings.policy_file)
+        require_not_paused(self.settings.policy_file)
         if policy.site != self.settings.site:
             raise PolicyRefusalError(
                 Rule.SITE, f"the policy is for {policy.site}, but this site is {self.settings.site}"

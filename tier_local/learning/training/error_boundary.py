@@ -38,7 +38,7 @@ class ErrorBoundary:
             return None
 
     def exempt(self, callback: Callable[_P, None]) -> Callable[_P, None]:
-        """Wrap a callback whose errors must pass through `attempt`, such as the check of the kill switch."""
+        """Wrap a callback whose errors must pass through `attempt`, such as the check for a pause."""
 
         def call(*arguments: _P.args, **options: _P.kwargs) -> None:
             try:

@@ -119,5 +119,5 @@ def has_dedicated_folder(site: SiteFile) -> bool:
     """
     own = {site.policy_file, site.data_folder, site.state_folder, site.model_cache}
     own |= {site.data_folder / name for name in (*RECORD_FILES, REJECTED_FILE)}
-    # Empty files, such as the kill switch, reveal nothing.
+    # Empty files, such as the pause file, reveal nothing.
     return all(path in own or path.lstat().st_size == 0 for path in site.policy_file.parent.iterdir())

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from contracts.protocol.terms import format_unix_time
-from tier_local.site.policy.schema import KILL_SWITCH_FILE, Dataset, Grant, Policy
+from tier_local.site.policy.schema import PAUSE_FILE, Dataset, Grant, Policy
 
 _GIB = 1 << 30
 
@@ -43,7 +43,7 @@ def describe_policy(policy: Policy) -> Iterator[str]:
     yield f"gradients of single batches: {'shared' if policy.share_gradients else 'not shared'}"
     yield f"error messages: {'shared' if policy.share_error_messages else 'not shared'}"
     yield f"egress summary: {'shared with the hub' if policy.share_egress_summary else 'not shared'}"
-    yield f"kill switch: a file {KILL_SWITCH_FILE} next to the policy stops all work"
+    yield f"pause: all work is refused while a file {PAUSE_FILE} is next to the policy"
 
 
 def summarize_grant(grant: Grant) -> str:

@@ -46,7 +46,8 @@ from tier_local.common.rules import Rule
 MAX_POLICY_BYTES = 1 << 16
 MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON = 10, 20
 """The highest limits that a policy may set. Higher ones would amount to a waiver without its disclosure."""
-KILL_SWITCH_FILE = "STOP"
+PAUSE_FILE = "STOP"
+"""The site is paused while this file exists next to its policy. Renaming it would end existing pauses."""
 """All work is refused while this file exists next to the policy. It is fixed, so a pause needs no policy."""
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
@@ -272,7 +273,7 @@ def find_refusals(
 ) -> Iterator[PolicyRefusalError]:
     """Yield the rule and reason for each way in which a job would violate the hospital's policy.
 
-    Budgets and the kill switch depend on stored state and are checked by the permit.
+    Budgets and a pause depend on stored state and are checked by the permit.
 
     Args:
         policy: The hospital's policy.
@@ -453,19 +454,21 @@ def read_policy(path: Path, convert: Callable[[str], str] = str) -> Policy:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error}") from error
 
 
-def require_kill_switch_off(policy_file: Path) -> None:
-    """Raise `PolicyRefusalError` if the hospital has stopped all work by creating its kill switch file.
+def require_not_paused(policy_file: Path) -> None:
+    """Raise `PolicyRefusalError` if the hospital has paused all work.
 
     Also raises if that cannot be checked. The policy itself is not read.
     """
-    switch = policy_file.with_name(KILL_SWITCH_FILE)
+    file = policy_file.with_name(PAUSE_FILE)
     try:
-        switch.lstat()
+        file.lstat()
     except FileNotFoundError:
         return
     except OSError as error:
-        raise PolicyRefusalError(Rule.KILL_SWITCH, f"{switch}: {error.strerror}") from error
-    raise PolicyRefusalError(Rule.KILL_SWITCH, f"the kill switch {switch} exists; delete it to resume work")
+        raise PolicyRefusalError(Rule.PAUSED, f"{file}: {error.strerror}") from error
+    raise PolicyRefusalError(
+        Rule.PAUSED, f"the site is paused while {file} exists; run `collegium hospital resume`"
+    )
 
 
 def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> bool:

@@ -52,7 +52,7 @@ _ROUTER_SCOPES = (Scope.READ, Scope.OPERATE, Scope.POLICY)
 _MAX_CONNECTIONS_PER_TOKEN = 64
 MAX_REQUESTS_PER_MINUTE = 6000
 _AUDIT_WAIT_S = 1.0
-"""The time that a refusal or an emergency stop waits for its audit row, before it responds anyway."""
+"""The time that a refusal or a pause waits for its audit row, before it responds anyway."""
 _BEARER = HTTPBearer(auto_error=False, description="A token of this machine. The hub's tokens are not valid.")
 MAX_JOB_WAIT_S = 600
 _JOB_POLL_S = 0.25

@@ -23,7 +23,7 @@ from tier_local.common.errors import JobFailedError
 from tier_local.learning.training.learner import Learner
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
-from tier_local.site.policy.schema import KILL_SWITCH_FILE, read_policy
+from tier_local.site.policy.schema import PAUSE_FILE, read_policy
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
@@ -88,7 +88,7 @@ def test_a_network_that_refuses_to_validate_costs_no_model(
     validate = InProcessConsortium.validate
 
     def pause_and_validate(self: InProcessConsortium, model: Any) -> Any:
-        next(Path().rglob("north/north/**/policy.json")).with_name(KILL_SWITCH_FILE).touch()
+        next(Path().rglob("north/north/**/policy.json")).with_name(PAUSE_FILE).touch()
         return validate(self, model)
 
     monkeypatch.setattr(InProcessConsortium, "validate", pause_and_validate)

@@ -16,7 +16,7 @@ from tests.support.orchestrator_rig import NETWORKS
 
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 SITES, POLICY = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/policy"
-TWO_SITES = {"sites": [{"name": "clinic b"}, {"name": "clinic a", "problem": "stopped"}]}
+TWO_SITES = {"sites": [{"name": "clinic b"}, {"name": "clinic a", "problem": "paused"}]}
 DOCUMENT = {"min_epsilon": 4, "tasks": ["coding"], "Ä": None}
 
 
@@ -62,7 +62,7 @@ def test_operator_sees_its_own_network_and_nobody_else_reports_for_it(rig: Rig) 
             assert (response.status_code, response.json()["code"]) == (403, code)
         assert rig.anonymous.put(path, json=body).status_code == 401
     assert rig.auditor.get(SITES).json() == rig.operator(NODE).get(SITES).json()
-    assert rig.get(SITES)["sites"][0]["problem"] == "stopped"
+    assert rig.get(SITES)["sites"][0]["problem"] == "paused"
 
 
 def test_concurrent_edits_do_not_overwrite_each_other(rig: Rig) -> None:

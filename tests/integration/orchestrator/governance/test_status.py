@@ -31,7 +31,7 @@ from tier_global.daemon.status_reporter import (
     POLL_INTERVAL_S,
     StatusReporter,
 )
-from tier_global.node.heartbeat import save_heartbeats
+from tier_global.node.heartbeat import load_heartbeat, save_heartbeats
 from tier_global.node.hub_link import HubLogin
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.stages import Stage
@@ -98,10 +98,10 @@ def test_unchanged_report_counts_as_contact_but_not_as_a_change(rig: Rig) -> Non
     assert changes(rig) == (2, 1)
     assert rig.get(SITES)["last_contact_unix_s"] == first_unix_s + 300
 
-    status = {"sites": [{"name": "a", "problem": "stopped"}, {"name": "b"}]}
+    status = {"sites": [{"name": "a", "problem": "paused"}, {"name": "b"}]}
     sites = rig.operator(NODE).put(SITES, json=status).json()["sites"]
     assert [(site["problem"], site["since_unix_s"] - first_unix_s) for site in sites] == [
-        ("stopped", 300),
+        ("paused", 300),
         (None, 0),
     ]
     assert rig.get(EGRESS)["items"] == [], "b shares its summary no more"
@@ -202,10 +202,10 @@ def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:
 
     reported = EgressSummary.model_validate(summary(1.0))
     node.hears(
-        SiteHeartbeat(name="a", problem="stopped", summary=reported, keeps_summary=False),
+        SiteHeartbeat(name="a", problem="paused", summary=reported, keeps_summary=False),
         SiteHeartbeat(name="b", certificate_expires_unix_s=rig.clock.unix_s + 86_400),
     )
-    assert node.ailments() == ["stopped", "certificate_expiring"]
+    assert node.ailments() == ["paused", "certificate_expiring"]
     node.hears(SiteHeartbeat(name="a"), SiteHeartbeat(name="b"))
     assert node.ailments() == [None, "certificate_expiring"]
     assert [each["site"] for each in rig.get(EGRESS)["items"]] == ["a"]
@@ -252,3 +252,8 @@ def test_running_node_reports_the_progress_of_its_job(
     assert poll() == ("pending", None)
     assert changes(rig) == before
     assert rig.admin.get("/v1/tasks/1/rounds/2/progress").json()["code"] == "not_found"
+
+
+def test_a_pause_in_a_heartbeat_of_the_first_release_is_kept(tmp_path: Path) -> None:
+    (tmp_path / "a.json").write_text('{"name":"a","problem":"stopped"}')
+    assert load_heartbeat(tmp_path, "a") == SiteHeartbeat(name="a", problem="paused")

@@ -142,14 +142,14 @@ def test_withdrawn_patients_are_traced_and_left_out(site: Site, task: DraftedTas
     assert before != after == personalize(site, task)
 
 
-@pytest.mark.parametrize("rule", [Rule.CONSENT, Rule.KILL_SWITCH, Rule.DATASETS])
+@pytest.mark.parametrize("rule", [Rule.CONSENT, Rule.PAUSED, Rule.DATASETS])
 def test_a_refusal_during_the_work_keeps_the_earlier_result(
     site: Site, task: DraftedTask, rule: Rule
 ) -> None:
     hospital, before = site.hospital, personalize(site, task)
     actions = {
         Rule.CONSENT: lambda _: hospital.withdraw([], [1], [], dry_run=False),
-        Rule.KILL_SWITCH: lambda _: pause_site(hospital.file),
+        Rule.PAUSED: lambda _: pause_site(hospital.file),
         Rule.DATASETS: lambda _: hospital.approve_task(task.spec, build_grant("default", 1, ["train"])),
     }
     with pytest.raises(PolicyRefusalError) as refusal:
@@ -216,7 +216,7 @@ def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) ->
     site.run("personalize", spec.digest, "--digest", spec.digest, exit_code=2)
     site.run("personalize", spec.digest, "--rounds", 1)
     pause_site(site.hospital.file)
-    assert decode_refusal_rule(site.deliver(spec, model)) is Rule.KILL_SWITCH
+    assert decode_refusal_rule(site.deliver(spec, model)) is Rule.PAUSED
 
 
 @pytest.mark.parametrize("attack", ["file symlink", "folder symlink", "size"])

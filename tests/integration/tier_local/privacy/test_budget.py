@@ -150,7 +150,7 @@ def test_refused_requests_cannot_fill_the_egress_log(
 ) -> None:
     monkeypatch.setattr("tier_local.site.failures.MAX_LOGGED_FAILURES_PER_DAY", 3)
     pause_site(site.hospital.file)
-    assert {work_anew(site, task) for _ in range(6)} == {Rule.KILL_SWITCH}
+    assert {work_anew(site, task) for _ in range(6)} == {Rule.PAUSED}
     assert len(read_rows(site.home / "state")) == 3
     resume_site(site.hospital.file)
     site.hospital.revoke_task(task.spec.digest)

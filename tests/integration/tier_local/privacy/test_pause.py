@@ -22,7 +22,7 @@ from tier_local.hospital import maintenance
 from tier_local.hospital.api import API
 from tier_local.nvflare.provisioning.hospital import HospitalSettings
 from tier_local.site.policy.defaults import OLD_SCHEMA, build_default_policy, write_policy
-from tier_local.site.policy.schema import read_policy, require_kill_switch_off
+from tier_local.site.policy.schema import read_policy, require_not_paused
 
 FAULTS = ("invalid policy", "no policy", "invalid settings", "moved policy", "locked log", "broken log")
 
@@ -65,9 +65,9 @@ def fault(request: pytest.FixtureRequest, file: Path, client: TestClient) -> Ite
 
 def is_paused(file: Path) -> bool:
     try:
-        require_kill_switch_off(file.parent / "rules/policy.json")
+        require_not_paused(file.parent / "rules/policy.json")
     except PolicyRefusalError as error:
-        return error.rule is Rule.KILL_SWITCH
+        return error.rule is Rule.PAUSED
     return False
 
 

@@ -185,14 +185,14 @@ def test_a_private_job_succeeds_even_if_every_record_fails(
 def test_a_refusal_between_passes_is_not_taken_for_a_records_error(
     private_task: DraftedTask, kind: JobKind, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    site, refusals = join(tmp_path, private_task), [PolicyRefusalError(Rule.KILL_SWITCH, "paused")]
+    site, refusals = join(tmp_path, private_task), [PolicyRefusalError(Rule.PAUSED, "paused")]
 
     def refuse_once(*_: object) -> None:
         if refusals:
             raise refusals.pop()
 
     monkeypatch.setattr("tier_local.site.model.ProgressReporter.__call__", refuse_once)
-    assert decode_refusal_rule(site.request(private_task, kind)) is Rule.KILL_SWITCH
+    assert decode_refusal_rule(site.request(private_task, kind)) is Rule.PAUSED
 
 
 def test_a_record_that_lacked_memory_is_encoded_again(private_task: DraftedTask, tmp_path: Path) -> None:

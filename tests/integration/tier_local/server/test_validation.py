@@ -24,7 +24,7 @@ from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.runners import commands
 from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
-from tier_local.site.policy.schema import KILL_SWITCH_FILE
+from tier_local.site.policy.schema import PAUSE_FILE
 
 ROWS = make_table(400)
 
@@ -151,7 +151,7 @@ def test_a_hospital_is_named_only_if_that_exposes_no_other(tmp_path: Path) -> No
 def test_delivery_is_left_open_for_a_paused_hospital_but_not_without_approval(tmp_path: Path) -> None:
     network = SimulatedNetwork(tmp_path, [ROWS[:20]] * 3)
     network.permit("hospital-1", grants={})
-    (switch := network.hospitals["hospital-2"].policy_file.with_name(KILL_SWITCH_FILE)).touch()
+    (switch := network.hospitals["hospital-2"].policy_file.with_name(PAUSE_FILE)).touch()
     job = commands.describe_job("deliver", network.spec, network.initial)
     arguments = Network.read(network.file), *job, tmp_path / "out"
     assert commands.deliver(*arguments, network.hospitals) == {"hospital-2"}

@@ -81,7 +81,7 @@ def test_closing_spares_the_running_request(warm: WarmSite) -> None:
 def test_refusal_frees_the_model(warm: WarmSite) -> None:
     warm.hospital.policy_file.with_name("STOP").touch()
     reply = run_request(warm.hospital.site_file(), warm.spec, "train", warm.parent, cache=warm.cache)
-    assert decode_refusal_rule(reply) is Rule.KILL_SWITCH
+    assert decode_refusal_rule(reply) is Rule.PAUSED
     assert warm.freed.is_set()
 
 
@@ -104,15 +104,13 @@ def test_fragmented_heap_is_returned_to_the_system() -> None:
     assert before - psutil.Process().memory_info().rss > 50 << 20
 
 
-def test_a_job_that_waits_for_the_gpu_obeys_the_kill_switch(
-    warm: WarmSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_job_that_waits_for_the_gpu_obeys_a_pause(warm: WarmSite, monkeypatch: pytest.MonkeyPatch) -> None:
     site, stop = warm.hospital.site_file(), warm.hospital.policy_file.with_name("STOP")
     monkeypatch.setattr("tier_local.site.gpu_queue.may_use_gpu", lambda _: True)
     warm.train()
     with warm.cache.use(site), monkeypatch.context() as patch:
         patch.setattr("tier_local.site.gpu_queue.evict_idle_models", lambda _: stop.touch())
-        assert decode_refusal_rule(run_request(site, warm.spec, "train", warm.parent)) is Rule.KILL_SWITCH
+        assert decode_refusal_rule(run_request(site, warm.spec, "train", warm.parent)) is Rule.PAUSED
     stop.unlink()
     assert not warm.freed.is_set()
     # The holder is idle now, and makes room.

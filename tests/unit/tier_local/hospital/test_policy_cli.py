@@ -54,7 +54,7 @@ def test_every_violated_rule_is_listed(hospital: Hospital) -> None:
     assert done.exit_code == 3
     envelope = json.loads(done.stdout)
     assert envelope["error"]["code"] == "refused"
-    assert envelope["error"]["rules"] == ["kill_switch", "tasks", "base_models"]
+    assert envelope["error"]["rules"] == ["paused", "tasks", "base_models"]
     assert hospital.spec.digest in done.stderr
 
 

@@ -228,7 +228,7 @@ def test_policy_tightened_during_a_job_blocks_the_result(hospital: Hospital, cha
 
 
 @pytest.mark.parametrize("moment", ["admit", "records", "check", "release"])
-def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) -> None:
+def test_a_pause_works_at_every_moment(hospital: Hospital, moment: str) -> None:
     permit = hospital.admit()
     steps: dict[str, Any] = {
         "admit": hospital.admit,
@@ -239,7 +239,7 @@ def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) 
     for name, step in steps.items():
         if name == moment:
             (hospital.folder / "STOP").touch()
-            assert refused_rule(step) is Rule.KILL_SWITCH
+            assert refused_rule(step) is Rule.PAUSED
             return
         step()
 
@@ -264,7 +264,7 @@ def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) ->
     assert refused_rule(admit) is Rule.POLICY_CHANGED
     hospital.permit()
     (hospital.folder / "STOP").touch()
-    assert refused_rule(admit) is Rule.KILL_SWITCH, "stopping changes no digest"
+    assert refused_rule(admit) is Rule.PAUSED, "stopping changes no digest"
 
 
 # Budgets
@@ -510,14 +510,12 @@ def test_an_audit_needs_no_approval_and_gets_only_consenting_training_records(ho
     ("purpose", "only_use"),
     [("audit", "evaluate"), ("rehearse", "evaluate"), ("personalize", "evaluate"), ("personalize", "train")],
 )
-def test_local_work_obeys_the_uses_and_the_kill_switch(
-    hospital: Hospital, purpose: Any, only_use: str
-) -> None:
+def test_local_work_obeys_the_uses_and_a_pause(hospital: Hospital, purpose: Any, only_use: str) -> None:
     permit = hospital.policy.admit(request := LocalWork(purpose, hospital.spec))
     hospital.permit(grant={"uses": [only_use]})
     assert refused_rule(hospital.policy.admit, request) is Rule.DATASETS
     (hospital.permit().folder / "STOP").touch()
-    assert refused_rule(permit.read_raw) is Rule.KILL_SWITCH
+    assert refused_rule(permit.read_raw) is Rule.PAUSED
 
 
 def test_records_can_be_found_for_a_withdrawal_without_a_policy(hospital: Hospital) -> None:

@@ -122,9 +122,7 @@ def test_a_failure_is_explained_only_locally_and_quotes_no_record(
     assert cause in network.read_log()
 
 
-def test_the_kill_switch_ends_a_trainer_and_its_children(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_pause_ends_a_trainer_and_its_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     code = """
         import subprocess, time
@@ -141,7 +139,7 @@ def test_the_kill_switch_ends_a_trainer_and_its_children(
         until(lambda: any(tmp_path.glob("trainer-*/*.pid")), 300)
         (file,) = tmp_path.glob("trainer-*/*.pid")
         (tmp_path / "h1" / "STOP").touch()
-        assert training.exception(timeout=120).rule is Rule.KILL_SWITCH
+        assert training.exception(timeout=120).rule is Rule.PAUSED
     until(lambda: not is_alive(int(file.stem)))
     assert not file.parent.exists()
 

@@ -34,7 +34,7 @@ def test_two_ranks_train_and_vote_inside_the_sites_sandbox(tmp_path: Path) -> No
     assert find_workers(tmp_path) == []
 
 
-def test_kill_switch_stops_a_frozen_worker_on_another_host(
+def test_a_pause_stops_a_frozen_worker_on_another_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     spec = make_task(tmp_path, "builtin")
@@ -53,7 +53,7 @@ def test_kill_switch_stops_a_frozen_worker_on_another_host(
             find_workers(tmp_path)[-1].suspend()
         finally:
             hospital.policy_file.with_name("STOP").touch()
-        assert decode_refusal_rule(reply.result()) is Rule.KILL_SWITCH
+        assert decode_refusal_rule(reply.result()) is Rule.PAUSED
     assert find_workers(tmp_path) == []
 
 

@@ -131,7 +131,7 @@ def test_job_is_reused_replaced_after_preemption_and_released_when_idle(
         wait_until(lambda: not list_jobs())
 
 
-def test_queued_job_has_the_settings_and_yields_to_the_kill_switch(make_hospital: MakeHospital) -> None:
+def test_queued_job_has_the_settings_and_yields_to_a_pause(make_hospital: MakeHospital) -> None:
     hospital = make_hospital(
         "cuda",
         partition="closed",
@@ -146,9 +146,9 @@ def test_queued_job_has_the_settings_and_yields_to_the_kill_switch(make_hospital
         if job := list_jobs("%T %P %a %D %m %l %b"):
             assert job[:-1] == ["PENDING", "closed", "research", "2", "3G", "7:00"]
             assert job[-1].endswith("gpu:a100:1")
-            raise PolicyRefusalError(Rule.KILL_SWITCH, "")
+            raise PolicyRefusalError(Rule.PAUSED, "")
 
-    assert fail_to_start(hospital, stop_once_queued) is Rule.KILL_SWITCH
+    assert fail_to_start(hospital, stop_once_queued) is Rule.PAUSED
 
 
 @pytest.mark.parametrize("partition", ["closed", "unknown"])

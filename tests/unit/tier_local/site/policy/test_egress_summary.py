@@ -36,7 +36,7 @@ def train(hospital: Hospital, seed: int) -> EgressSummary | None:
     return decode_heartbeat("hospital-1", reply).summary
 
 
-def test_summary_needs_policy_permission_and_no_kill_switch(tmp_path: Path) -> None:
+def test_summary_needs_policy_permission_and_no_pause(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit()
     assert train(hospital, 1) is None
     permit = hospital.permit(share_egress_summary=True).admit()
@@ -72,7 +72,7 @@ def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("error", "problem"),
     [
-        (PolicyRefusalError(Rule.KILL_SWITCH, ""), "stopped"),
+        (PolicyRefusalError(Rule.PAUSED, ""), "paused"),
         (PolicyRefusalError(Rule.HOURS, ""), "policy_refused"),
         (strip_error_details(ModelNotFoundError("/models")), "model_missing"),
         (InvalidInputError("line 3"), "failed"),

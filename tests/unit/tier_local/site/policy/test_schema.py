@@ -23,7 +23,7 @@ from tier_local.site.policy.schema import (
     find_privacy_refusal,
     find_refusals,
     read_policy,
-    require_kill_switch_off,
+    require_not_paused,
 )
 
 DOCUMENT = REPOSITORY / "docs/reference/hospital-policy.md"
@@ -193,23 +193,23 @@ def test_another_users_file_permits_nothing(file: Path) -> None:
     assert "another user" in policy_error(file)
 
 
-# The kill switch
+# A pause
 
 
-def test_kill_switch_is_checked_every_time(tmp_path: Path, file: Path) -> None:
-    require_kill_switch_off(file)
+def test_a_pause_is_checked_every_time(tmp_path: Path, file: Path) -> None:
+    require_not_paused(file)
     (tmp_path / "STOP").touch()
     with pytest.raises(PolicyRefusalError) as caught:
-        require_kill_switch_off(file)
-    assert caught.value.rule is Rule.KILL_SWITCH
+        require_not_paused(file)
+    assert caught.value.rule is Rule.PAUSED
     (tmp_path / "STOP").unlink()
-    require_kill_switch_off(file)
+    require_not_paused(file)
 
 
-def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> None:
+def test_a_dangling_link_is_a_pause_too(tmp_path: Path, file: Path) -> None:
     (tmp_path / "STOP").symlink_to(tmp_path / "nothing")
     with pytest.raises(PolicyRefusalError):
-        require_kill_switch_off(file)
+        require_not_paused(file)
 
 
 @pytest.mark.parametrize(

@@ -100,7 +100,7 @@ def test_a_call_is_cancelled_although_a_worker_froze_within_a_message(
         # The first checks come between the chunks that still fit into the buffers.
         if frozen.is_set() and next(checks_since_frozen) >= (0 if freezes_while == "sending" else 16):
             finished.set()
-            raise PolicyRefusalError(Rule.KILL_SWITCH, "stop")
+            raise PolicyRefusalError(Rule.PAUSED, "stop")
 
     monkeypatch.setattr(group, "launch", launch_thread)
     monkeypatch.setattr(group, "_POLL_SECONDS", 0.02)

@@ -193,7 +193,7 @@ def test_policy_can_stop_encoding_before_each_record() -> None:
     def keep_going() -> None:
         seen.append(None)
         if len(seen) == 2:
-            raise PolicyRefusalError(Rule.KILL_SWITCH, "STOP is there")
+            raise PolicyRefusalError(Rule.PAUSED, "STOP is there")
 
     encoder = Encoder(make_tokenizer(), ChatData(kind="chat", max_tokens=60))
     with pytest.raises(PolicyRefusalError):
