@@ -670,10 +670,6 @@ def withdraw(
     dataset: Annotated[
         str | None, typer.Option(help="The data set to which line numbers refer, if there are several.")
     ] = None,
-    complete_list: Annotated[
-        bool,
-        typer.Option("--complete-list", help="Confirm that --patients repeats all earlier opt-outs."),
-    ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
     config: ConfigOption = None,
 ) -> CommandResult:
@@ -693,11 +689,9 @@ def withdraw(
         identifiers,
         dry_run=dry_run,
         dataset=dataset,
-        is_complete_list=complete_list,
     )
     if not dry_run:
-        action = f"withdraw {withdrawal.records} records, {withdrawal.patients} patients"
-        audit_command(hospital.file, f"{action}, confirmed as complete" if complete_list else action)
+        audit_command(hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients")
     return CommandResult(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)))
 
 
@@ -785,12 +779,6 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
     for name in withdrawal.blocked_datasets:
         yield f"Warning: {name} names no patients. After a withdrawal, no task can use it until it does."
-    if withdrawal.opt_outs_to_repeat:
-        yield (
-            f"Warning: the site refuses all work until you repeat {withdrawal.opt_outs_to_repeat} more "
-            "opt-outs that an earlier version stored. If your list has them in another spelling, pass "
-            "--complete-list."
-        )
     if withdrawal.patients_not_found:
         yield f"Warning: the site knows no record of {withdrawal.patients_not_found} of the patients."
     if withdrawal.records_not_found:

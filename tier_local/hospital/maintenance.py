@@ -1,14 +1,11 @@
 """Backup and upgrade of a hospital's installation."""
 
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from collegium.common.cli.output import print_status
 from collegium.common.machine.backup_archive import open_backup
 from collegium.common.machine.commands import run_as_owner
-from collegium.common.system.text_file import read_text
 from contracts.digests import ZERO_DIGEST
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
@@ -16,10 +13,9 @@ from tier_local.nvflare.provisioning.hospital import HospitalSettings, init_hosp
 from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS
 from tier_local.nvflare.runners.participant import upgrade_kit
 from tier_local.site.policy import consent, egress
-from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
-from tier_local.site.policy.defaults import convert_old_policy
+from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER
 from tier_local.site.policy.privacy_budget import RESTORED_FILE, update_marks
-from tier_local.site.policy.schema import PAUSE_FILE, load_fields, read_policy
+from tier_local.site.policy.schema import PAUSE_FILE, read_policy
 from tier_local.site.settings import SITE_LOG_FILE
 from tier_local.site.weights import RECOMPUTED_FOLDER
 
@@ -50,7 +46,7 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
     settings = HospitalSettings.read(file)
     state = settings.state_folder
     # A backup with an invalid policy could not be restored.
-    read_policy(settings.policy_file, convert_old_policy)
+    read_policy(settings.policy_file)
     with open_backup(out, "hospital", file, settings.api) as backup:
         backup.add_files(settings.policy_file)
         # A restored site starts paused, because it would train on records that were withdrawn since.
@@ -69,28 +65,11 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
 def _upgrade(file: Path) -> HospitalSettings:
     settings = HospitalSettings.read(file)
     # Not left to `init_hospital`, which would replace a missing policy with the default one.
-    _upgrade_policy(settings.policy_file)
+    read_policy(settings.policy_file)
     if settings.has_kit:
         upgrade_kit(settings.kit)
     _mark_state(settings)
     return init_hospital(file, None)
-
-
-def _upgrade_policy(file: Path) -> None:
-    try:
-        read_policy(file)
-    except PolicyRefusalError:
-        # This raises again unless the old schema was the only fault.
-        policy = read_policy(file, convert_old_policy)
-        # The old schema let the policy name the pause file. An upgrade must not end a pause.
-        old_switch = file.parent / str(load_fields(read_text(file)).get("kill_switch_file", PAUSE_FILE))
-        if os.path.lexists(old_switch) and not os.path.lexists(switch := file.with_name(PAUSE_FILE)):
-            switch.touch(mode=0o600)
-        replace_policy(file, policy)
-        print_status(
-            f"{file} now requires differential privacy for every data set, and approves no task. Approve "
-            "your tasks again with `collegium hospital approve`, and have your network do the same."
-        )
 
 
 def _mark_state(settings: HospitalSettings) -> None:

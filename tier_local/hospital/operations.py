@@ -190,7 +190,6 @@ class Withdrawal(BaseModel):
     `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
     patients, so the site stops using them until they are registered with a patient column.
     `personalized_tasks` are those for which the hospital built models of its own with the records.
-    `opt_outs_to_repeat` counts those that an earlier version stored. The site refuses work until it is 0.
     """
 
     records: int
@@ -200,7 +199,6 @@ class Withdrawal(BaseModel):
     patients_not_found: int
     records_by_dataset: dict[str, int]
     blocked_datasets: list[str]
-    opt_outs_to_repeat: int
     is_withdrawn: bool
     rounds: list[RoundUse]
     personalized_tasks: list[str]
@@ -770,7 +768,6 @@ class Hospital:
         *,
         dry_run: bool,
         dataset: str | None = None,
-        is_complete_list: bool = False,
     ) -> Withdrawal:
         """Exclude records from all future training and voting, and find the rounds that used them.
 
@@ -782,14 +779,11 @@ class Hospital:
             dry_run: Only find the rounds.
             dataset: The data set to which the line numbers refer, if there are several. A withdrawal applies
                 to all.
-            is_complete_list: Confirms that `patients` has all whose opt-outs an earlier version stored.
         """
         selected = [*records, *self._read_lines(dataset, TRAINING_FILE, lines)]
         selected += self._read_lines(dataset, HELDOUT_FILE, heldout_lines)
         if not (selected or patients):
             raise bad_input("select a patient, or a record by its content or its line number")
-        if is_complete_list and not patients:
-            raise bad_input("--complete-list needs --patients")
         for number, identifier in enumerate(patients, 1):
             if not is_plain_patient_id(identifier.strip()):
                 raise bad_input(f"patient {number}: give only the identifier, without quotation marks")
@@ -816,15 +810,9 @@ class Hospital:
             stored = {name: ledger.hash_records(each) for name, each in datasets.items()}
             not_found = hashes.difference(*stored.values())
             ledger.link_patients(present)
-            by_patient, repeated = dict[bytes, set[bytes]](), set[bytes]()
-            for identifier in patients:
-                patient, earlier = ledger.hash_patient(identifier), ledger.hash_legacy_patient(identifier)
-                repeated |= {patient, earlier}
-                # Files that an earlier version registered still have its hashes.
-                found = map(ledger.find_patient_records, {patient, earlier})
-                by_patient.setdefault(patient, set()).update(*found)
-            outdated = ledger.list_outdated_opt_outs()
-            to_repeat = set() if is_complete_list else outdated - repeated
+            by_patient = {
+                each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
+            }
             # A row's hash changes with a task's columns, so all of somebody's rows stand for the person.
             emptied = ledger.find_emptied_patients(selected, datasets.values(), hashes)
             # Their known records stay withdrawn even if a later export uses other identifiers.
@@ -832,7 +820,6 @@ class Hospital:
             if not dry_run:
                 ledger.withdraw(hashes | emptied, int(time.time()))
                 ledger.withdraw_patients(by_patient, int(time.time()))
-                ledger.settle_opt_outs(outdated - to_repeat)
             uses = ledger.find_uses(hashes)
         if not dry_run:
             delete_checkpoints(self.settings.state_folder)
@@ -844,7 +831,6 @@ class Hospital:
             patients_not_found=sum(not found for found in by_patient.values()),
             records_by_dataset={name: len(each & hashes) for name, each in stored.items()},
             blocked_datasets=unnamed if patients else [],
-            opt_outs_to_repeat=len(to_repeat),
             is_withdrawn=not dry_run,
             rounds=[
                 RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)

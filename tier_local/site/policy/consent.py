@@ -10,14 +10,13 @@ Invariants:
 * Uses and withdrawals are serialized: either the withdrawal reports the use, or the use is refused.
 * Without the ledger's key all work is refused, because withdrawn records could not be recognized.
 * Likewise if the key was replaced or withdrawals have disappeared, which high-water marks show (see `marks`).
-* Likewise until each opt-out that was stored under an earlier `_PATIENT_HASH_VERSION` has been repeated.
+* Likewise if the ledger has another `_PATIENT_HASH_VERSION`.
 """
 
 import hashlib
 import hmac
 import json
 import os
-import re
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -43,16 +42,10 @@ _PATIENT_HASH_VERSION = 2
 """Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
 _MARKED_COLUMNS = {"key": "fingerprint", "withdrawn": "hash", "withdrawn_patients": "hash"}
 """The tables that only grow, and whose loss would bring withdrawn records back."""
-_OPTED_OUT = (
-    "SELECT hash FROM withdrawn_patients "
-    "UNION SELECT patient FROM patient_records WHERE hash IN (SELECT hash FROM withdrawn)"
-)
-"""The patients whose withdrawals depend on their hash, which is also part of that of a table's row."""
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn_patients (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
-CREATE TABLE IF NOT EXISTS outdated_opt_outs (hash BLOB PRIMARY KEY);
 -- Patients may withdraw after their records have left the data files.
 CREATE TABLE IF NOT EXISTS patient_records (patient BLOB, hash BLOB, PRIMARY KEY (patient, hash));
 -- Most rounds use the same set of records, so each set is stored once.
@@ -104,11 +97,6 @@ class ConsentLedger:
         Raises:
             PolicyRefusalError: Patients were withdrawn, but their records cannot be recognized.
         """
-        if self.list_outdated_opt_outs():
-            raise PolicyRefusalError(
-                Rule.CONSENT,
-                "patients' hashes have changed: repeat all opt-outs with `collegium hospital withdraw`",
-            )
         if self.has_withdrawn_patients() and any(record.patient is None for record in records):
             raise PolicyRefusalError(
                 Rule.CONSENT, "patients were withdrawn, but records name no patient: register them again"
@@ -153,12 +141,6 @@ class ConsentLedger:
         """Return the keyed hash that stands for a patient's identifier in the ledger and the data files."""
         return self.keyed_hash(b"patient\0" + normalize_patient_id(identifier).encode(errors="surrogatepass"))
 
-    def hash_legacy_patient(self, identifier: str) -> bytes:
-        """Return the hash that an identifier had while its case and its separators still mattered."""
-        identifier = re.sub(r"^(.*/)?Patient/|^urn:uuid:|/_history/[^/]*$", "", identifier.strip())
-        identifier = re.sub(r"^0*([0-9]+)(\.0)?$", r"\1", identifier)
-        return self.keyed_hash(b"patient\0" + identifier.encode(errors="surrogatepass"))
-
     def link_patients(self, records: Iterable[Record]) -> None:
         """Remember to which patient each record belongs, if it names one."""
         rows = [(each.patient, self._hash(each)) for each in records if each.patient is not None]
@@ -186,14 +168,6 @@ class ConsentLedger:
         rows = [(each, now_unix_s) for each in patients]
         self._added["withdrawn_patients"].update(each for each, _ in rows)
         self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
-
-    def list_outdated_opt_outs(self) -> set[bytes]:
-        """Return the hashes of the patients who withdrew under an earlier version, and not since."""
-        return {each for (each,) in self._database.execute("SELECT hash FROM outdated_opt_outs")}
-
-    def settle_opt_outs(self, outdated: Iterable[bytes]) -> None:
-        """Note that these outdated opt-outs have been repeated. Their hashes stay withdrawn too."""
-        self._database.executemany("DELETE FROM outdated_opt_outs WHERE hash = ?", zip(outdated))
 
     def has_withdrawn_patients(self) -> bool:
         """Return whether any patient was withdrawn as a whole."""
@@ -285,11 +259,10 @@ class ConsentLedger:
         """Add the reservations, label offsets and withdrawals of a newer copy, if `folder` has one."""
         if (file := folder.resolve() / LEDGER_FILE).exists():
             with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:
+                _require_current_hashes(other, file)
                 rows = other.execute("SELECT * FROM private_uses").fetchall()
                 records = dict(other.execute("SELECT hash, time_unix_s FROM withdrawn"))
                 patients = dict(other.execute("SELECT hash, time_unix_s FROM withdrawn_patients"))
-                query = "SELECT hash FROM outdated_opt_outs" if _has_current_hashes(other) else _OPTED_OUT
-                outdated = other.execute(query).fetchall()
                 for task_digest, text in other.execute("SELECT * FROM private_offsets"):
                     self.add_offsets(task_digest, json.loads(text))
             if (rows or records or patients) and (folder / KEY_FILE).read_bytes() != self._key:
@@ -299,7 +272,6 @@ class ConsentLedger:
                 self.withdraw({each}, time_unix_s)
             for each, time_unix_s in patients.items():
                 self.withdraw_patients([each], time_unix_s)
-            self._database.executemany("INSERT OR IGNORE INTO outdated_opt_outs VALUES (?)", outdated)
 
     def verify(self, marks: Marks) -> list[Mark]:
         """Return the marks for the key and the withdrawals as they are now.
@@ -366,7 +338,9 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
         file.touch(mode=0o600)
         with closing(sqlite3.connect(file, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
             database.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {_TABLES}")
-            _mark_outdated_opt_outs(database)
+            if database.execute("SELECT 1 FROM key").fetchone() is None:
+                database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
+            _require_current_hashes(database, file)
             ledger, marks = (
                 ConsentLedger(database, _load_or_create_key(database, folder / KEY_FILE)),
                 Marks(folder),
@@ -382,14 +356,17 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
         raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
 
 
-def _has_current_hashes(database: sqlite3.Connection) -> bool:
-    return bool(database.execute("PRAGMA user_version").fetchone() == (_PATIENT_HASH_VERSION,))
-
-
-def _mark_outdated_opt_outs(database: sqlite3.Connection) -> None:
-    if not _has_current_hashes(database):
-        database.execute(f"INSERT OR IGNORE INTO outdated_opt_outs {_OPTED_OUT}")
-        database.execute(f"PRAGMA user_version = {_PATIENT_HASH_VERSION}")
+def _require_current_hashes(database: sqlite3.Connection, file: Path) -> None:
+    is_current = database.execute("PRAGMA user_version").fetchone() == (_PATIENT_HASH_VERSION,)
+    # Release 0.2.0 raises the version at once, and lists the opt-outs that are yet to be repeated.
+    if is_current and database.execute("PRAGMA table_info(outdated_opt_outs)").fetchall():
+        is_current = not database.execute("SELECT 1 FROM outdated_opt_outs").fetchall()
+    if not is_current:
+        raise PolicyRefusalError(
+            Rule.CONSENT,
+            f"{file} hashes patients in another way, so its opt-outs could match nobody. If it is from "
+            "before release 0.2.0, repeat all opt-outs and register the records again with that release",
+        )
 
 
 def _require_marks(ledger: ConsentLedger, marks: Marks, folder: Path) -> list[Mark]:

@@ -1,13 +1,10 @@
-"""The policy that a new hospital starts with, and the conversion of an earlier version's."""
+"""The policy that a new hospital starts with."""
 
 import json
 from pathlib import Path
 
 from collegium.common.system.files import atomic_write
 from contracts.versions import POLICY
-from tier_local.site.policy.schema import load_fields
-
-OLD_SCHEMA = "collegium.policy/1"
 
 
 def build_default_policy(site: str) -> dict[str, object]:
@@ -41,28 +38,6 @@ def build_default_policy(site: str) -> dict[str, object]:
         "share_error_messages": False,
         "share_egress_summary": False,
     }
-
-
-def convert_old_policy(text: str) -> str:
-    """Return a policy's JSON in the current schema. An old one keeps its limits, and loses its approvals.
-
-    They name no rounds and no expiry, and were given without the disclosure that a waiver needs.
-    """
-    old = load_fields(text)
-    if not isinstance(old, dict) or old.get("schema") != OLD_SCHEMA:
-        return text
-    default = build_default_policy("")
-    fields = {
-        name: value
-        for name, value in old.items()
-        if name not in ("tasks", "task_datasets", "kill_switch_file")
-    }
-    fields |= {name: default[name] for name in ("schema", "grants", "datasets")}
-    if isinstance(limits := old.get("privacy"), dict):
-        fields["privacy"] = {name: value for name, value in limits.items() if name != "unit"}
-    elif limits is None:
-        fields["privacy"] = default["privacy"]
-    return json.dumps(fields)
 
 
 def write_policy(file: Path, policy: dict[str, object]) -> None:

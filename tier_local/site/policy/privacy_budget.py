@@ -263,7 +263,7 @@ def needs_recovery(state_folder: Path) -> bool:
 
 
 def update_marks(state_folder: Path) -> None:
-    """Mark a log that came from a backup or an earlier version, and remove the marks that are obsolete.
+    """Mark a log that came from a backup, and remove the marks that are obsolete.
 
     A log that is unusable is left to the site, which refuses all work and says why.
     """

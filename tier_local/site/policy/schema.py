@@ -11,7 +11,7 @@ The file is never cached.
 import json
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime, time, timedelta
 from operator import not_
 from pathlib import Path
@@ -438,8 +438,8 @@ def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iter
         )
 
 
-def read_policy(path: Path, convert: Callable[[str], str] = str) -> Policy:
-    """Read and validate a policy file, after applying `convert` to its text.
+def read_policy(path: Path) -> Policy:
+    """Read and validate a policy file.
 
     Raises:
         PolicyRefusalError: The file is missing or invalid, is not a regular file, or could have been written
@@ -447,7 +447,7 @@ def read_policy(path: Path, convert: Callable[[str], str] = str) -> Policy:
     """
     try:
         data = _read_safely(path)
-        return parse_policy(convert(decode_text(data)))
+        return parse_policy(decode_text(data))
     except OSError as error:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
     except ValueError as error:
@@ -504,15 +504,17 @@ def _require_trusted_owner(status: os.stat_result, what: str) -> None:
 def parse_policy(data: str) -> Policy:
     """Parse a policy from JSON. Raises `ValueError`, which names the invalid field."""
     try:
-        fields = load_fields(data)
+        fields = _load_fields(data)
         if isinstance(fields, dict) and SCHEMA_KEY in fields:
-            POLICY.require_current(fields[SCHEMA_KEY], "convert it with `collegium hospital upgrade`")
+            POLICY.require_current(
+                fields[SCHEMA_KEY], "convert it with the `collegium hospital upgrade` of release 0.2.0"
+            )
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(describe_validation_error(error, "the policy")) from None
 
 
-def load_fields(data: str) -> Any:
+def _load_fields(data: str) -> Any:
     """Parse JSON. Raises `ValueError`, also for a duplicate key, of which Pydantic would keep the last."""
     try:
         return json.loads(data, object_pairs_hook=_reject_duplicate_keys)

@@ -1,6 +1,5 @@
 """A hospital can be paused whatever else is broken or busy."""
 
-import json
 import sqlite3
 import threading
 from collections.abc import Iterator
@@ -18,11 +17,10 @@ from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.support.operator_api import authorize, open_client
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.hospital import maintenance
 from tier_local.hospital.api import API
 from tier_local.nvflare.provisioning.hospital import HospitalSettings
-from tier_local.site.policy.defaults import OLD_SCHEMA, build_default_policy, write_policy
-from tier_local.site.policy.schema import read_policy, require_not_paused
+from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.policy.schema import require_not_paused
 
 FAULTS = ("invalid policy", "no policy", "invalid settings", "moved policy", "locked log", "broken log")
 
@@ -115,15 +113,3 @@ def test_a_pause_that_fails_says_so(client: TestClient, file: Path) -> None:
     file.with_name("rules").rename(file.with_name("elsewhere"))
     file.with_name("rules").touch()
     assert client.put("/v1/pause").json()["code"] == "not_paused"
-
-
-@pytest.mark.parametrize("was_paused", [False, True])
-def test_an_upgrade_keeps_a_pause_under_an_old_name(file: Path, was_paused: bool) -> None:
-    policy = file.parent / "rules/policy.json"
-    policy.write_text(
-        json.dumps(build_default_policy("north") | {"schema": OLD_SCHEMA, "kill_switch_file": "HALT"})
-    )
-    if was_paused:
-        policy.with_name("HALT").touch()
-    maintenance._upgrade_policy(policy)
-    assert (read_policy(policy).site, is_paused(file)) == ("north", was_paused)

@@ -21,7 +21,7 @@ from collegium.common.machine.errors import ConflictError
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.web import rate_limiter
 from collegium.common.web.errors import UnauthenticatedError
-from collegium.common.web.tokens import hash_secret
+from contracts.versions import FormatError
 from deploy.node import api as node
 from tests.support.operator_api import authorize, open_client
 from tests.support.waiting import until
@@ -234,31 +234,13 @@ def test_tampering_with_the_audit_log_is_found(client: TestClient, file: Path, t
     assert len(client.get("/v1/audit/check").json()["problems"]) == 1
 
 
-def test_an_old_database_keeps_its_log_and_gets_the_rules_for_tokens(file: Path) -> None:
+def test_a_database_from_before_the_first_release_is_refused(file: Path) -> None:
     file.with_name("api").mkdir()
-    day = int(time.time()) + 86_400
-    # id, issuer, expiry, is_revoked
-    old = [(1, None, day, 0), (2, 1, 2 * day, 0), (3, 1, day, 1), (4, 3, day, 0), (5, 4, day, 0)]
-    with closing(sqlite3.connect(file.with_name("api") / "api.sqlite")) as database, database:
-        database.executescript(
-            "CREATE TABLE tokens (id INTEGER PRIMARY KEY, hash, name, scope, expires_unix_s, is_revoked);"
-            "CREATE TABLE audit (id INTEGER PRIMARY KEY, time_unix_s, actor, action, outcome, detail);"
-            "CREATE TABLE jobs (id INTEGER PRIMARY KEY, job TEXT);"
-        )
-        for number, issuer, *state in old:
-            row = (number, bytes.fromhex(hash_secret(str(number))), *state)
-            database.execute("INSERT INTO tokens VALUES (?, ?, 'a', 'policy', ?, ?)", row)
-            if issuer:
-                row = (f"token {issuer} (a)", f'{{"id": {number}}}')
-                database.execute("INSERT INTO audit VALUES (NULL, 1, ?, 'POST /v1/tokens', 'ok', ?)", row)
-    store = ApiStore(file)
-    assert [(each.id, each.expires_unix_s) for each in store.list_tokens()] == [(1, day), (2, day)]
-    assert store.authenticate("2") is not None
-    assert [each.detail for each in store.list_events(None, 1).items] == ['{"id": 2}']
-    assert (store.check_audit_log().rows, store.check_audit_log().problems) == (4, [])
-    store.revoke_token(1)
-    assert store.authenticate("2") is None
-    assert store.create_token(TokenRequest(name="new", scope=Scope.READ)).id == 6
+    with closing(sqlite3.connect(file.with_name("api") / "api.sqlite")) as database:
+        database.execute("CREATE TABLE tokens (id INTEGER PRIMARY KEY)")
+    with pytest.raises(FormatError) as raised:
+        ApiStore(file).list_tokens()
+    assert raised.value.code == "older_format"
 
 
 def test_docs_load_everything_from_the_machine(client: TestClient) -> None:

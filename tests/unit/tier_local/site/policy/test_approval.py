@@ -10,6 +10,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from collegium.common.cli.exit_codes import ExitCode
+from collegium.common.cli.output import CommandError
 from collegium.common.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.task import TaskSpec
@@ -271,24 +272,13 @@ def test_the_default_policy_refuses_a_weaker_guarantee(
     assert decode_refusal_rule(send(hospital, weak)) is Rule.PRIVACY
 
 
-@pytest.mark.parametrize(("privacy", "total"), [(None, 20), ({"unit": "record", "max_total_epsilon": 3}, 3)])
-def test_an_old_policy_permits_nothing_and_an_upgrade_keeps_only_its_limits(
-    hospital: HospitalSettings, tmp_path: Path, privacy: dict[str, Any] | None, total: float
-) -> None:
-    old = policy_fields(min_records=77) | {
-        "schema": "collegium.policy/1",
-        "tasks": "any",
-        "task_datasets": {SPEC.digest: "stays"},
-        "datasets": [{"folder": str(hospital.data_folder), "uses": ["train"]}],
-        "privacy": privacy and privacy | {"delta": 1e-6, "max_epsilon_per_task": 1},
-    }
-    del old["grants"]
-    write_policy(hospital.policy_file, old)
+def test_an_old_policy_permits_nothing_and_is_left_alone(hospital: HospitalSettings, tmp_path: Path) -> None:
+    write_policy(hospital.policy_file, policy_fields(tasks=[SPEC.digest]) | {"schema": "collegium.policy/1"})
+    before = hospital.policy_file.read_bytes()
     assert decode_refusal_rule(send(hospital, SPEC)) is Rule.POLICY_FILE
-    assert "collegium hospital upgrade" in run("tasks").stderr
-    upgrade(tmp_path / "hospital.toml")
-    new = read_policy(hospital.policy_file)
-    assert (new.grants, new.datasets, new.min_records, new.privacy.max_total_epsilon) == ({}, {}, 77, total)
+    with pytest.raises(CommandError):
+        upgrade(tmp_path / "hospital.toml")
+    assert hospital.policy_file.read_bytes() == before
 
 
 def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSettings) -> None:
