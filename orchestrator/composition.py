@@ -26,7 +26,6 @@ from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserService
-from orchestrator.models.service import EvaluationService
 from orchestrator.models.validation import ValidationService
 from orchestrator.options import AppOptions
 from orchestrator.reports.evidence import EvidenceService
@@ -96,7 +95,6 @@ def build_services(
         AuditSelfCheck(database, clock),
         deployment,
         EnrolmentService(database, deployment, clock, signatures, actions),
-        EvaluationService(database, clock),
         ValidationService(database, clock),
         IdempotencyService(database, clock),
     )

@@ -11,7 +11,6 @@ from collegium.client.session import Session, parse_response
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from collegium.common.system.files import atomic_write
 from contracts.api.base import ResponseModel
-from contracts.api.comparison import ComparisonResponse
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.api.drafts import TaskTemplateResponse
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
@@ -265,10 +264,6 @@ class Client(Session):
         return self.send(
             "GET", f"/v1/tasks/{task}/study-report", params={"model": model} if model else {}
         ).text
-
-    def compare_models(self, a: str, b: str) -> ComparisonResponse:
-        """Return the evaluation metrics of model ``b`` minus those of model ``a``. Both are digests."""
-        return parse_response(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))
 
     def task_templates(self) -> Iterator[TaskTemplateResponse]:
         """List the task templates, which determine the base models that a draft task can use."""

@@ -1,11 +1,10 @@
-"""Schemas for models (the aggregates of final rounds), their evaluations and model cards."""
+"""Schemas for models (the aggregates of final rounds), their validations and model cards."""
 
 from typing import Annotated, Literal
 
-from pydantic import Field, computed_field
+from pydantic import Field
 
 from contracts.api.base import Name, ResponseModel
-from contracts.api.confidence_intervals import wilson
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.status import Privacy
 
@@ -14,7 +13,6 @@ _Loss = Annotated[float, Field(allow_inf_nan=False)] | None
 
 CardLimitation = Literal[
     "reports_unchecked",
-    "evaluated_by_admin",
     "no_clinical_validation",
     "aggregates_unchecked",
     "no_differential_privacy",
@@ -59,62 +57,13 @@ class ReportResponse(ResponseModel):
     weight_share: float | None
 
 
-class AccuracyResponse(ResponseModel):
-    """Accuracy on a set of records. `correct` is null if the task has no labels."""
-
-    records: Annotated[int, Field(ge=1)]
-    correct: Annotated[int, Field(ge=0)] | None
-
-    @computed_field  # type: ignore[prop-decorator]
-    @property
-    def accuracy(self) -> float | None:
-        """Fraction of correct predictions."""
-        return None if self.correct is None else self.correct / self.records
-
-    @computed_field  # type: ignore[prop-decorator]
-    @property
-    def interval_low(self) -> float | None:
-        """Lower limit of the accuracy's 95% Wilson interval."""
-        return None if self.correct is None else wilson(self.correct, self.records)[0]
-
-    @computed_field  # type: ignore[prop-decorator]
-    @property
-    def interval_high(self) -> float | None:
-        """Upper limit of the accuracy's 95% Wilson interval."""
-        return None if self.correct is None else wilson(self.correct, self.records)[1]
-
-
-class StratumResponse(AccuracyResponse):
-    """Accuracy on one stratum of a test set."""
-
-    name: str
-
-
 class MetricResponse(ResponseModel):
-    """A metric such as `rmse` or `auroc`, with the 95% confidence interval that its evaluator computed."""
+    """A metric such as `rmse` or `auroc`, with its 95% confidence interval."""
 
     name: str
     value: float
-    low: float | None
-    high: float | None
-
-
-class EvaluationResponse(AccuracyResponse):
-    """Evaluation of the adapter `digest` on the test set `name`. Round 0 is the initial adapter."""
-
-    task: int
-    round: int
-    name: str
-    digest: str
-    test_set_digest: str | None = None
-    loss_nats: float
-    metrics: tuple[MetricResponse, ...] = ()
-
-
-class ResultsResponse(EvaluationResponse):
-    """An evaluation with its results per stratum."""
-
-    strata: tuple[StratumResponse, ...]
+    low: float
+    high: float
 
 
 class ValidationSummaryResponse(ResponseModel):
@@ -142,8 +91,7 @@ class ModelResponse(ResponseModel):
     """The aggregate adapter of a final round. Download it as the artifact `digest`.
 
     `is_latest` is true if the task's next round would start from it. `trained_by` lists the networks whose
-    proposals were accepted in any of the task's rounds that it descends from. `evaluation` is the one on the
-    largest test set.
+    proposals were accepted in any of the task's rounds that it descends from.
     """
 
     digest: str
@@ -154,7 +102,6 @@ class ModelResponse(ResponseModel):
     finished_unix_s: int
     is_latest: bool
     trained_by: tuple[NetworkResponse, ...]
-    evaluation: EvaluationResponse | None
     validation: ValidationSummaryResponse | None = None
 
 
@@ -197,8 +144,7 @@ class ContributorResponse(NetworkResponse):
 class ModelCardResponse(ResponseModel):
     """A model card, built from the chain, the task spec and the networks' reports.
 
-    `lineage` runs from the initial adapter to this model, and `evaluations` cover the task up to this model.
-    `results` are this model's own evaluations, largest test set first. `limits` lists the caveats.
+    `lineage` runs from the initial adapter to this model. `limits` lists the caveats.
     `privacy` is the limit in the task spec, and `privacy_spent` what hospitals report for the whole task.
     """
 
@@ -216,8 +162,6 @@ class ModelCardResponse(ResponseModel):
     lineage: tuple[AncestorResponse, ...]
     contributions: tuple[ContributionResponse, ...]
     networks: tuple[ContributorResponse, ...]
-    evaluations: tuple[EvaluationResponse, ...]
-    results: tuple[ResultsResponse, ...]
     privacy: Privacy | None
     privacy_spent: tuple[PrivacySpentResponse, ...]
     limits: tuple[CardLimitation, ...]

@@ -5,10 +5,24 @@ from statistics import NormalDist
 from typing import Self
 
 from contracts.api.base import ResponseModel
-from contracts.api.confidence_intervals import wilson
 
 Z_95 = NormalDist().inv_cdf(0.975)
 _MAX_LOG_FACTOR = 20.0
+
+
+def wilson(successes: float, trials: float) -> tuple[float, float]:
+    """Return the 95% Wilson score interval of `successes / trials` (Wilson 1927).
+
+    Unlike the normal approximation, it stays valid for small samples and for proportions of 0 or 1.
+    """
+    found = successes / trials
+    middle, scale = found + Z_95**2 / (2 * trials), 1 + Z_95**2 / trials
+    half_width = Z_95 * math.sqrt(found * (1 - found) / trials + Z_95**2 / (4 * trials**2))
+    # Clamp, so that rounding neither exceeds [0, 1] nor excludes an observed 0 or 1.
+    return (
+        0.0 if successes == 0 else max(0.0, (middle - half_width) / scale),
+        1.0 if successes == trials else min(1.0, (middle + half_width) / scale),
+    )
 
 
 class Estimate(ResponseModel):

@@ -1,15 +1,14 @@
 """`collegium models`: list and download the adapters of final rounds, and manage task templates."""
 
-from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from collegium.common.system.files import atomic_write
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
+from orchestrator.cli.inputs import TaskOption, translate_file_errors
 
 if TYPE_CHECKING:
     from contracts.api.drafts import TaskTemplateResponse
@@ -72,46 +71,6 @@ def write_report(
     with translate_file_errors(out):
         atomic_write(out, api.study_report(task, model).encode())
     return CommandResult({"file": str(out)}, f"wrote {out}")
-
-
-@app.result_command("add-evaluation")
-def add_evaluation(
-    api: Hub,
-    report: Annotated[Path, typer.Argument(help="The output of `collegium evaluate --json`.")],
-    name: Annotated[str, typer.Option(help="A name for the test set.")] = "test",
-) -> CommandResult:
-    """Record the metrics of the hub's models in a report, for the dashboard. Needs an admin token."""
-    try:
-        bodies = list(build_evaluation_requests(read_json_object(report)["data"]))
-    except (AttributeError, KeyError, TypeError):
-        raise bad_input(f"{report} is not the output of `collegium evaluate --json`", "bad_report") from None
-    models = {model.digest: model for model in api.models()}
-    if not bodies or any(body["digest"] not in models for body in bodies):
-        raise bad_input("evaluate only adapters that `collegium models list` shows", "unknown_model")
-    for body in bodies:
-        model = models[body["digest"]]
-        api.post(f"/v1/tasks/{model.task}/rounds/{model.round}/evaluations", body | {"name": name})
-    return CommandResult(
-        {"models": [body["digest"] for body in bodies]}, f"recorded {len(bodies)} evaluation(s)"
-    )
-
-
-def build_evaluation_requests(report: Any) -> Iterator[dict[str, Any]]:
-    """Yield the request for each adapter. Sample records, which a report may hold, are never sent."""
-    for adapter, digest in report["adapter_digests"].items():
-        metrics, strata = report["models"][adapter], report["strata"].get(adapter, [])
-        yield {
-            "digest": digest,
-            "records": report["records"],
-            "correct": sum(each["correct"] for each in strata) if strata else None,
-            "loss_nats": metrics["loss_nats"]["value"],
-            "strata": strata,
-            "metrics": [
-                {"name": name, **{key: each[key] for key in ("value", "low", "high")}}
-                for name, each in metrics.items()
-                if each["value"] is not None and name != "loss_nats" and not (strata and name == "accuracy")
-            ],
-        }
 
 
 @app.result_command("list-templates")

@@ -1,1 +1,1 @@
-"""The model registry: aggregates of final rounds, with lineage, evaluations and model cards."""
+"""The model registry: aggregates of final rounds, with lineage, validations and model cards."""

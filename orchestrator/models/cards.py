@@ -2,11 +2,10 @@
 
 from collections.abc import Iterable
 
-from contracts.api.models import AccuracyResponse, CardLimitation, ModelCardResponse
+from contracts.api.models import CardLimitation, ModelCardResponse
 
 LIMITS: dict[CardLimitation, str] = {
     "reports_unchecked": "Training and validation metrics are self-reported and cannot be verified.",
-    "evaluated_by_admin": "Evaluations were run by the consortium's admin on the named test sets.",
     "no_clinical_validation": "Scores show a proposal's effect on the voters' own records. They are not a "
     "clinical validation.",
     "no_differential_privacy": "The task has no differential privacy, so the model may reveal records.",
@@ -17,7 +16,6 @@ LIMITS: dict[CardLimitation, str] = {
     "recalibrated": "The model's file alone gives miscalibrated risks. Keep `validation.json` next to it, so "
     "that predictions and exports apply the recalibration.",
 }
-_ACCURACY = ("accuracy", "95 % interval", "records")
 
 
 def render_markdown(card: ModelCardResponse) -> str:
@@ -55,13 +53,6 @@ def render_markdown(card: ModelCardResponse) -> str:
         for each in card.networks
         if (reported := each.report) is not None
     )
-    evaluations = ((e.round, e.name, *_accuracy(e), f"{e.loss_nats:.4f}") for e in card.evaluations)
-    strata = ((each.name, part.name, *_accuracy(part)) for each in card.results for part in each.strata)
-    metrics = (
-        (each.round, each.name, metric.name, *map(_number, (metric.value, metric.low, metric.high)))
-        for each in card.evaluations
-        for metric in each.metrics
-    )
     paragraphs = (
         f"# Model {model.digest}",
         f"The model that round {model.round} of task {model.task} ({model.task_name or 'unnamed'}) "
@@ -77,12 +68,6 @@ def render_markdown(card: ModelCardResponse) -> str:
         _table(("network", "rounds proposed", "rounds accepted", "sum of effects (micronats)"), networks),
         "## Data, as last reported by the networks",
         _table(("network", "hospitals", "training records", "first loss (nats)", "last loss (nats)"), data),
-        "## Evaluations",
-        _table(("round", "test set", *_ACCURACY, "loss (nats)"), evaluations),
-        "## Other metrics",
-        _table(("round", "test set", "metric", "value", "95 % interval from", "to"), metrics),
-        "## Results by stratum",
-        _table(("test set", "stratum", *_ACCURACY), strata),
         "## Differential privacy",
         _privacy(card),
         "## Limits",
@@ -117,12 +102,6 @@ def _privacy(card: ModelCardResponse) -> str:
     )
     table = _table(("network", "ε spent in the whole task", "per", "hospitals reporting"), rows)
     return f"At most ε = {limit.epsilon:g}, δ = {limit.delta:g} per {limit.unit} at each hospital.\n\n{table}"
-
-
-def _accuracy(each: AccuracyResponse) -> tuple[object, ...]:
-    if each.correct is None:
-        return "none", "none", each.records
-    return f"{each.accuracy:.4f}", f"{each.interval_low:.4f} to {each.interval_high:.4f}", each.records
 
 
 def _table(head: tuple[str, ...], rows: Iterable[Iterable[object]]) -> str:

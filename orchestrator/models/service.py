@@ -1,18 +1,16 @@
-"""Builds model lists, model cards and comparisons from the chain projection, and stores evaluations."""
+"""Builds model lists and model cards from the chain projection."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from collegium.common.web.errors import ConflictError, NotFoundError
 from collegium.common.web.keyset import Key, Page
-from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import (
     AncestorResponse,
     CardLimitation,
     ContributionResponse,
     ContributorResponse,
-    EvaluationResponse,
     ModelCardResponse,
     ModelResponse,
     NetworkResponse,
@@ -24,21 +22,15 @@ from contracts.task.adapter import Lora
 from contracts.task.data import get_strata
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.chain.projection.lookups import require_round, require_task
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
-from orchestrator.common.clock import Clock
-from orchestrator.database import Database, UnitOfWork
-from orchestrator.events.queries import StreamRepository
-from orchestrator.events.rules import Announcement
+from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.status import load_privacy_spent
-from orchestrator.models.queries import EvaluationRepository
-from orchestrator.models.tables import EvaluationRecord
+from orchestrator.models.queries import ValidationRepository
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.reports import read_report
-
-MAX_EVALUATIONS_PER_ROUND = 100
 
 
 def list_newest_models(
@@ -62,31 +54,6 @@ def list_newest_models(
     return Page.from_rows(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
-def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]:
-    """Return the models with these digests, oldest first. Runs one query per digest.
-
-    Raises:
-        NotFoundError: A digest is not the result of a final round.
-        ConflictError: A model is voided or forged.
-    """
-    states = sorted(
-        (require_model(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
-    )
-    return _model_views(unit, states)
-
-
-def compare_models(unit: UnitOfWork, a: str, b: str) -> ComparisonResponse:
-    """Compare two adapters on the largest test set that both were evaluated on.
-
-    Args:
-        unit: Database transaction.
-        a: Digest of the baseline adapter.
-        b: Digest of the adapter to compare with it.
-    """
-    evaluations = unit[EvaluationRepository]
-    return ComparisonResponse.between(evaluations.list_results(a), evaluations.list_results(b))
-
-
 def build_model_card(
     unit: UnitOfWork, artifacts: ArtifactStore, digest: str, task: int | None = None
 ) -> ModelCardResponse:
@@ -103,25 +70,22 @@ def build_model_card(
         ConflictError: The model is voided or forged.
         UnprocessableError: The task spec is not stored.
     """
-    projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
+    projection = unit[ProjectionRepository]
     state = require_model(unit, digest, task)
     terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
     spec = load_spec(artifacts, terms.spec_digest)
-    history, results = evaluations.list_for_card(state.task, state.round, digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
-    stored = evaluations.get_validation(state.task, digest)
+    stored = unit[ValidationRepository].get_validation(state.task, digest)
     (model,) = _model_views(
         unit,
         [state],
-        {each.digest: EvaluationResponse.from_source(each) for each in results[:1]},
         {(state.task, digest): ValidationSummaryResponse.model_validate(stored.summary)} if stored else {},
         ancestors,
     )
     limits: dict[CardLimitation, bool] = {
         "recalibrated": model.validation is not None and model.validation.is_recalibrated,
         "reports_unchecked": True,
-        "evaluated_by_admin": bool(results),
         "no_clinical_validation": True,
         "aggregates_unchecked": bool(unit[AggregateRepository].list_unchecked(ancestors)),
         "no_differential_privacy": not spec.has_noisy_updates,
@@ -163,8 +127,6 @@ def build_model_card(
             for proposal in each.accepted
         ),
         networks=networks,
-        evaluations=history,
-        results=results,
         privacy=None
         if spec.privacy is None
         else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),
@@ -226,7 +188,6 @@ def _contributors(
 def _model_views(
     unit: UnitOfWork,
     states: Sequence[RoundState],
-    evaluations: dict[str, EvaluationResponse] | None = None,
     validations: dict[tuple[int, str], ValidationSummaryResponse] | None = None,
     ancestors: Sequence[RoundState] | None = None,
 ) -> list[ModelResponse]:
@@ -239,12 +200,8 @@ def _model_views(
             first_rounds[ancestor.task].setdefault(proposal.node, ancestor.round)
     nodes = {node for by_node in first_rounds.values() for node in by_node}
     names = unit[NameRepository].get_names(nodes | {task.terms.spec_digest for task in tasks.values()})
-    if evaluations is None:
-        evaluations = unit[EvaluationRepository].largest_by_digest(
-            {state.aggregate_digest or "" for state in states}
-        )
     if validations is None:
-        validations = unit[EvaluationRepository].load_validation_summaries(list(tasks))
+        validations = unit[ValidationRepository].load_validation_summaries(list(tasks))
     return [
         ModelResponse.from_source(
             state,
@@ -257,37 +214,7 @@ def _model_views(
                 for node in sorted(first_rounds[state.task], key=str.lower)
                 if first_rounds[state.task][node] <= state.round
             ],
-            evaluation=evaluations.get(state.aggregate_digest or ""),
             validation=validations.get((state.task, state.aggregate_digest or "")),
         )
         for state in states
     ]
-
-
-@dataclass(frozen=True)
-class EvaluationService:
-    """Records evaluations and publishes an event for each."""
-
-    database: Database
-    clock: Clock
-
-    def record(self, record: EvaluationRecord) -> EvaluationRecord:
-        """Store a round's evaluation, replacing an earlier one with the same name, and emit an event.
-
-        Raises:
-            NotFoundError: The task or round does not exist.
-            ConflictError: The round already has the maximum number of evaluations.
-        """
-        with self.database.write() as unit:
-            require_task(unit, record.task)
-            if record.round != 0:
-                require_round(unit, record.task, record.round)
-            in_round = EvaluationRecord.task == record.task, EvaluationRecord.round == record.round
-            others = unit.count(EvaluationRecord, *in_round, EvaluationRecord.name != record.name)
-            if others >= MAX_EVALUATIONS_PER_ROUND:
-                raise ConflictError(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")
-            unit.merge(record)
-            facts = {name: getattr(record, name) for name in ("name", "correct", "records")}
-            announcement = Announcement("evaluation.recorded", record.task, record.round, facts=facts)
-            unit[StreamRepository].append(announcement, self.clock.now_unix_s())
-        return record

@@ -1,30 +1,11 @@
-"""Database tables for evaluations and validations."""
+"""Database tables for validations."""
 
 from typing import Any
 
-from sqlalchemy import JSON, Float, String, Text
+from sqlalchemy import Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.database.base import Address, DigestText, Record
-
-
-class EvaluationRecord(Record):
-    """One adapter's result on a test set. Round 0 is the initial adapter."""
-
-    __tablename__ = "evaluations"
-
-    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    name: Mapped[str] = mapped_column(String(100), primary_key=True)
-    digest: Mapped[str] = mapped_column(DigestText, index=True)
-    records: Mapped[int]
-    correct: Mapped[int | None]
-    loss_nats: Mapped[float] = mapped_column(Float)
-    test_set_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
-    # Deferred, because lists do not need it and it can have a thousand entries.
-    strata: Mapped[list[dict[str, Any]]] = mapped_column(JSON, deferred=True, default_factory=list)
-    """`name`, `records` and `correct` of each stratum."""
-    metrics: Mapped[list[dict[str, Any]]] = mapped_column(JSON, server_default="[]", default_factory=list)
 
 
 class ValidationReport(Record):

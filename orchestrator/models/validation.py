@@ -21,7 +21,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.models.queries import EvaluationRepository
+from orchestrator.models.queries import ValidationRepository
 from orchestrator.models.service import require_model
 from orchestrator.models.tables import ValidationRecord, ValidationReport
 
@@ -98,7 +98,7 @@ def require_validation(unit: UnitOfWork, task: int, model: str | None = None) ->
 
 def load_validation(unit: UnitOfWork, task: int, model: str) -> Validation:
     """Return a usable model's validation with the networks' names, or raise `NotFoundError`."""
-    if (record := unit[EvaluationRepository].get_validation(task, model)) is None:
+    if (record := unit[ValidationRepository].get_validation(task, model)) is None:
         raise NotFoundError(
             f"no network has validated this model; each can, with `collegium node validate {task}`",
             code="not_validated",

@@ -14,7 +14,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
-from orchestrator.models.queries import EvaluationRepository
+from orchestrator.models.queries import ValidationRepository
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.lifecycle import list_waits, load_obstacles
 from orchestrator.tasks.queries import SpecRepository
@@ -101,7 +101,7 @@ class Consortium:
     def validated_metrics(self) -> dict[int, MetricResponse]:
         """The main metric of each task's latest model, if that is validated, keyed by task number."""
         latest = {number: each.parent_digest for number, each in self.tasks.items() if not each.forged_round}
-        found = self.unit[EvaluationRepository].load_validation_summaries(list(latest))
+        found = self.unit[ValidationRepository].load_validation_summaries(list(latest))
         return {
             task: each.metric
             for (task, model), each in found.items()

@@ -11,7 +11,6 @@ from pydantic import (
     WrapValidator,
 )
 
-Float = Annotated[float, Field(strict=True, allow_inf_nan=False)]
 NoNullBytes = Field(pattern=r"^[^\x00]*$")
 """Rejects the null character, which PostgreSQL cannot store in text."""
 _MAX_ERRORS = 1000

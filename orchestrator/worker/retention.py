@@ -19,7 +19,6 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
-from orchestrator.models.queries import EvaluationRepository
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
 
@@ -80,7 +79,7 @@ class RetentionService:
         return removed
 
     def _is_obsolete(self, unit: UnitOfWork, digest: str) -> bool:
-        # An evaluation does not keep a proposal, but a task that is still being prepared does.
+        # A task that is still being prepared keeps a proposal.
         return has_expired(unit, self.artifacts, digest) and not (
             is_proposed_again(unit, digest)
             # The coordinator reports an aggregate before it uploads it, and so before the chain names it.
@@ -115,6 +114,5 @@ def is_referenced(unit: UnitOfWork, digest: str) -> bool:
         or unit[GovernanceActionRepository].references_digest(digest)
         # This includes the adapter and report of a sealed proposal.
         or bool(unit[OutboxRepository].find_rounds_by_digest(digest))
-        or unit[EvaluationRepository].references_digest(digest)
         or unit[SpecRepository].references_digest(digest)
     )

@@ -111,8 +111,6 @@ def _grow(scenario: Scenario, services: Services) -> None:
             )
             rows.append((last := AuditRow.after(last, **dict(entry))).model_dump())
         unit.execute(insert(AuditLogRow), rows)
-    for number in range(4, ROUNDS + 1):
-        scenario.evaluate(number, min(number + 100, 239))
 
 
 def _add_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:

@@ -48,9 +48,7 @@ def end_sessions(scenario: Scenario) -> None:
 
 def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Tabs) -> None:
     scenario.set_up_task()
-    scenario.evaluate(0, 21)
     scenario.play_round(1)
-    scenario.evaluate(1, 49)
     page = tabs.open(hub.url, open_session(scenario, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1")
@@ -58,16 +56,14 @@ def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Ta
         kept = "[document.querySelector('h1'), document.querySelector('canvas'), document.activeElement]"
         page.evaluate(f"void (window.kept = {kept})")
         scenario.play_round(2)
-        scenario.evaluate(2, 150)
         scenario.request(3)
         expect(page.locator(".lead")).to_contain_text(
-            message("summary-task-accuracy", now="50.0 %", before="7.0 %") + " Round 3 of 3"
+            message("summary-task-loss", change="−0.875") + " Round 3 of 3"
         )
         assert (
             page.evaluate(f"{kept}.map((each, place) => each !== null && each === kept[place])") == [True] * 3
         )
         expect(page.get_by_text("Terms digest")).to_be_visible()
-        assert page.evaluate("echarts.getInstanceByDom(curve).getOption().xAxis[0].data.length") == 3
         loss = page.get_by_role("img", name=message("summary-task-loss", change="−0.875"))
         plotted = loss.evaluate("chart => echarts.getInstanceByDom(chart).getOption().series[0].data")
         assert plotted == [0, -0.7, -0.875]

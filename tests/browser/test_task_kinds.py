@@ -42,7 +42,7 @@ def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path, monkeypatch
     scenario.set_up_task()
     scenario.train(1)
     scenario.vote(1)
-    scenario.evaluate(1, None, metrics=[{"name": "auroc", "value": 0.871, "low": 0.83, "high": 0.912}])
+    scenario.validate(1, accuracy=0.871)
     add_task_template(scenario, template := to_tabular(task_spec()))
     for data in (template.canonical_bytes(), INITIAL_ADAPTER):
         scenario.artifacts.put(sha256_digest(data), [data])
@@ -54,7 +54,7 @@ def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path, monkeypatch
             "/tasks/1": "readmitted",
             "/tasks/1/processing-record": "readmitted",
             "/models": "0.871",
-            f"/models/{digest('aggregate 1')}": "0.912",
+            f"/models/{digest('aggregate 1')}": "0.871",
             "/tasks/new": "readmission",
         }.items():
             page.goto(path)

@@ -97,18 +97,6 @@ class Consortium:
     def deployment(self) -> tuple[str, str]:
         return "--deployment", str(self.folder / "deployment.json")
 
-    def evaluate(self, number: int, correct: int) -> None:
-        digest = self.hub.request("GET", f"/v1/tasks/1/rounds/{number}").json()["aggregate_digest"]
-        strata = [
-            {"name": "skin", "records": 100, "correct": correct},
-            {"name": "eyes", "records": 100, "correct": 50},
-        ]
-        body = {"name": "test", "digest": digest, "records": 200, "correct": correct + 50, "loss_nats": 1.0}
-        response = self.hub.request(
-            "POST", f"/v1/tasks/1/rounds/{number}/evaluations", body | {"strata": strata}
-        )
-        assert response.is_success, response.text
-
 
 @pytest.fixture(scope="module")
 def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
@@ -253,11 +241,9 @@ def test_an_operator_refuses_with_a_reason_and_then_approves(
 
 def test_an_admin_watches_and_sees_why_an_update_was_refused(consortium: Consortium, admin: Page) -> None:
     harmful = {(voter, NEWCOMER.address): -900_000 for voter in consortium.world.nodes}
-    for number, script, correct in ((1, Script(), 20), (2, Script(scores=harmful), 80)):
+    for script in (Script(), Script(scores=harmful)):
         consortium.world.play_round(1, script)
         consortium.catch_up()
-        consortium.evaluate(number, correct)
-    expect_text(admin, message("summary-task-accuracy-since", n=1, now="65.0 %", before="35.0 %"))
     follow(admin, "Round 2")
     expect_text(
         admin,
@@ -315,16 +301,8 @@ def test_an_operator_sees_its_sites_their_egress_and_its_points(
     expect(operator.locator("[data-summary=summary-ledger-own]")).to_be_visible()
 
 
-def test_an_admin_compares_models_exports_one_and_prints_the_report(
-    consortium: Consortium, admin: Page
-) -> None:
-    follow(admin, "Models")
-    admin.get_by_label("Compare: wards, round 3").uncheck()
-    admin.get_by_label("Compare: wards, round 1").check()
-    press(admin, "Compare selected")
-    expect_text(admin, message("summary-compare-differs", name="Round 2", points="30.0"))
-    expect(admin.get_by_role("row", name="skin")).to_contain_text("Better")
-    follow(admin, "Round 2")
+def test_an_admin_exports_a_model_and_prints_the_report(consortium: Consortium, admin: Page) -> None:
+    follow(admin, "Models", "wards, round 2")
     adapter = download_file(admin, re.compile("^Weights"), consortium.folder)
     assert file_digest(adapter) == consortium.world.views.round(1, 2).aggregate_digest
     follow(admin, "wards", "Record of processing activities")

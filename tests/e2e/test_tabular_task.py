@@ -3,7 +3,6 @@
 No rule is relaxed. The same daemons also serve the task's statistics and its model card.
 """
 
-import json
 from contextlib import closing
 from pathlib import Path
 
@@ -69,11 +68,8 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
 
         check_initial_model(deployed.hub, consortium.task.spec.initial_adapter_digest)
         check_statistics(deployed.hub, consortium.task.spec.digest)
-        run = collegium.Run.create(
-            tmp_path / "result", consortium.task.spec, model_cache=consortium.model_cache
-        )
-        run.add_adapter("federated", actual.model.data)
-        check_model_card(deployed.hub, run)
+        auroc = validation.overall.metrics["auroc"].value
+        assert f"auroc {auroc:.3f}" in client.model_card(actual.model.digest)
 
         approve_at_all_hospitals(consortium.layout, digest := consortium.task.spec.digest)
         for policy in consortium.read_policies("north").values():
@@ -93,13 +89,3 @@ def check_statistics(hub: LocalHub, spec_digest: str) -> None:
     hub.supervisor.run("statistics", [*command, "--config", hub.layout.node_settings("north")], timeout_s=600)
     (reported,) = hub.client.statistics(spec_digest)
     assert (reported.statistics.sites, reported.statistics.labels) == (2, {"no": 360, "yes": 240})
-
-
-def check_model_card(hub: LocalHub, run: collegium.Run) -> None:
-    evaluation = run.evaluate(make_table(100, seed=99))
-    (file := run.folder / "report.json").write_text(json.dumps({"data": evaluation.model_dump(mode="json")}))
-    hub.run_command("models", "add-evaluation", str(file))
-    (model,) = hub.client.models()
-    auroc = model.evaluation.metrics[0]
-    assert 0.85 < auroc.low < auroc.value == evaluation.models["federated"]["auroc"].value
-    assert f"{auroc.value:g}" in hub.client.model_card(model.digest)

@@ -36,8 +36,7 @@ from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAt
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.sessions import SESSION_S, SessionService
-from orchestrator.models.service import EvaluationService
-from orchestrator.models.tables import EvaluationRecord
+from orchestrator.models.validation import ValidationService
 from orchestrator.options import AppOptions
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Limits
@@ -46,6 +45,7 @@ from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.waits import Readiness, WaitTracker
 from tests.support.databases import new_database, open_test_database
 from tests.support.task_specs import task_spec
+from tests.support.validation_reports import build_report, sum_metrics
 
 TASK = 1
 TOKEN = 10**18
@@ -389,22 +389,10 @@ class Scenario:
             refused = replace(intent, status=IntentStatus.REFUSED, error="WrongPhase")
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
 
-    def evaluate(self, number: int, correct: int | None, **changes: Any) -> None:
-        """Record an evaluation on 300 records. Round 0 is the initial adapter."""
-        shares = () if correct is None else (correct // 4 if correct < 240 else 60,) * 3
-        rest = (correct or 0) - sum(shares)
-        counts = (*shares, min(60, rest), rest - min(60, rest)) if shares else ()
-        fields: dict[str, Any] = {
-            "name": "federated",
-            "digest": TERMS.initial_adapter_digest if number == 0 else digest(f"aggregate {number}"),
-            "records": 300,
-            "loss_nats": 2.0 - (correct or number) / 200,
-            "strata": [
-                {"name": name, "records": 60, "correct": n} for name, n in zip(STRATA, counts, strict=False)
-            ],
-        }
-        record = EvaluationRecord(task=TASK, round=number, correct=correct, **fields | changes)
-        EvaluationService(self.database, self).record(record)
+    def validate(self, number: int, **metrics: float) -> None:
+        """Have one network report these metrics of a round's model."""
+        report = build_report(SPEC.digest, digest(f"aggregate {number}"), each=sum_metrics(100, **metrics))
+        ValidationService(self.database, self).record(TASK, AARE, report)
 
 
 def visible_text(html: str) -> str:

@@ -81,7 +81,6 @@ PAGES = (
     ShowcasePage("processing-record", "/tasks/1/processing-record"),
     ShowcasePage("models", "/models"),
     ShowcasePage("model", f"/models/{MODEL}"),
-    ShowcasePage("compare", f"/models/compare?model={digest('aggregate 1')}&model={MODEL}"),
     ShowcasePage("withdrawal", "/withdrawals/1"),
     ShowcasePage("remedy", "/withdrawals/1/remedy"),
     ShowcasePage("council", "/council"),
@@ -184,13 +183,12 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     services: Services = app.state.services
     scenario.set_up_task(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
     add_task_template(scenario)
-    scenario.evaluate(0, 17)
-    for number, scores, correct in ((1, HONEST, 64), (2, POISONED, 143), (3, WITHOUT_BIRS, 175)):
+    for number, scores in ((1, HONEST), (2, POISONED), (3, WITHOUT_BIRS)):
         # Index round 2 step by step, so that its timeline shows a different time for each network.
         with nullcontext() if number == 2 else scenario.batched():
             scenario.train(number)
             scenario.vote(number, scores)
-        scenario.evaluate(number, correct)
+    scenario.validate(3, accuracy=0.58)
     scenario.fine(3, BIRS)
     with audit_as(audit_context(operator_principal(BIRS), "explain_fault", TASK, BIRS)):
         comment = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")

@@ -7,7 +7,6 @@ Json = dict[str, Any]
 _DIGEST = "0x9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 _ACCOUNT = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
 _BY_NAME: dict[str, Any] = {
-    "accuracy": 0.41,
     "cursor": "WyJub2RlcyIsIjB4NWFBZWI2MDUzRjNFOTRDOWI5QTA5ZjMzNjY5NDM1RTdFZjFCZUFlZCJd",
     "next_cursor": "WyJub2RlcyIsIjB4NWFBZWI2MDUzRjNFOTRDOWI5QTA5ZjMzNjY5NDM1RTdFZjFCZUFlZCJd",
     "tolerance_micronats": 250_000,
@@ -22,7 +21,6 @@ _BY_NAME: dict[str, Any] = {
     "voters": 4,
     "rounds": 4,
     "context": "0x" + "a1" * 16,
-    "correct": 123,
     "error": None,
     "flower_key": "ecdsa-sha2-nistp384 " + "AAAAE2VjZHNhLXNoYTItbmlzdHAzODQ" * 4,
     "gas": {"proposal": 98_304, "advance": 412_077},

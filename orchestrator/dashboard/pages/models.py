@@ -1,4 +1,4 @@
-"""Model pages: list, comparison, model card and downloads."""
+"""Model pages: list, model card and downloads."""
 
 from typing import Annotated, Literal
 
@@ -10,11 +10,10 @@ from contracts.digests import Digest
 from contracts.validation.results import VALIDATION_FILE
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.context import PageContextDep, PageRouter
-from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.dashboard.rendering import get_request_translator
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath, ModelInQuery, get_validation
-from orchestrator.models.service import build_model_card, compare_models, list_newest_models, load_models
+from orchestrator.models.service import build_model_card, list_newest_models
 from orchestrator.models.validation import load_validation
 from orchestrator.reports.routes import get_study_report, stream_download
 from orchestrator.reports.study import list_missing_networks
@@ -35,26 +34,11 @@ def show_models(
         page = list_newest_models(
             consortium.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
         )
-        tasks = [consortium.tasks[number] for number in dict.fromkeys(each.task for each in page.items)][:3]
         return ctx.render(
             "models/list",
             consortium=consortium,
             page=page,
-            accuracies=load_first_and_last_accuracy(consortium, tasks),
         )
-
-
-@router.get("/models/compare", name="get_model_comparison")
-def compare(ctx: PageContextDep, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
-    """Compare two models, or one model with its task's initial adapter."""
-    with ctx.read_consortium() as consortium:
-        chosen = set(model)
-        pair = load_models(consortium.unit, chosen) if len(chosen) in (1, 2) else []
-        if len(pair) == 1:
-            initial_adapter = consortium.task(pair[0].task).terms.initial_adapter_digest
-            pair.insert(0, pair[0].model_copy(update={"round": 0, "digest": initial_adapter}))
-        comparison = compare_models(consortium.unit, pair[0].digest, pair[1].digest) if pair else None
-        return ctx.render("models/compare", consortium=consortium, pair=pair, comparison=comparison)
 
 
 @router.get("/models/{digest}", name="get_model")

@@ -16,7 +16,6 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.context import PageContextDep, PageRouter
-from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.events.feed import Batch, EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.reports.alerts import build_overview
@@ -61,7 +60,6 @@ def show_overview(ctx: PageContextDep) -> Response:
             overview=build_overview(consortium, ctx.session),
             tasks=shown,
             has_builtin_chain=ctx.services[Deployment].has_builtin_chain,
-            accuracies=load_first_and_last_accuracy(consortium, shown),
             events=consortium.unit[StreamRepository].newest(ctx.session, _EVENTS, kinds=_ACTIVITY_EVENTS),
         )
 

@@ -13,7 +13,6 @@ from orchestrator.dashboard.context import PageContext, PageContextDep, PageRout
 from orchestrator.dashboard.pages.tasks import load_spec_context
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
-from orchestrator.models.service import compare_models
 from orchestrator.rounds.absences import load_absences
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.reports import compute_weight_shares, read_report
@@ -47,8 +46,6 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
             weight_shares=compute_weight_shares(store, found.spec_digest, state),
             submission_times={(each.kind, each.node): each.created_unix_s for each in events},
-            comparison=state.aggregate_digest
-            and compare_models(unit, state.parent_digest, state.aggregate_digest),
         )
 
 

@@ -1,6 +1,5 @@
 """Task pages: list, details, approval, lifecycle actions and compliance reports."""
 
-from collections.abc import Sequence
 from typing import Annotated, Any
 
 from fastapi import Query
@@ -8,7 +7,6 @@ from fastapi.responses import Response
 
 from collegium.common.web.errors import ApiError
 from collegium.common.web.keyset import NEWEST
-from contracts.api.models import EvaluationResponse
 from contracts.api.tasks import TaskResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
@@ -21,10 +19,8 @@ from orchestrator.dashboard.context import PageContext, PageContextDep, PageRout
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
-from orchestrator.models.queries import EvaluationRepository
 from orchestrator.options import AppOptions
 from orchestrator.reports import routes as reports
-from orchestrator.reports.consortium import Consortium
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import load_progress
 from orchestrator.rounds.absences import build_absences, load_absence_notes
@@ -58,7 +54,6 @@ def show_tasks(
             consortium=consortium,
             displayed=shown,
             older=older,
-            accuracies=load_first_and_last_accuracy(consortium, shown),
         )
 
 
@@ -81,7 +76,6 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
                 for each in states
             ],
             older=after + 1 if after else None,
-            curve=unit[EvaluationRepository].curves([found])[task],
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
             progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
             parts=[redact_part(each, ctx.session) for each in load_parts(unit, require_task(unit, task))],
@@ -160,14 +154,6 @@ def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
     except (ApiError, ProtocolError):
         spec = None
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
-
-
-def load_first_and_last_accuracy(
-    consortium: Consortium, tasks: Sequence[TaskResponse]
-) -> dict[int, list[EvaluationResponse]]:
-    """Return the first and last evaluation of each task's accuracy curve, keyed by task number."""
-    curves = consortium.unit[EvaluationRepository].curves(tasks, first_and_last_only=True)
-    return {task: list(points.values()) for task, points in curves.items()}
 
 
 def _draft_action(ctx: PageContext, call: Pause | Unpause | Cancel) -> Response:

@@ -177,7 +177,6 @@ operation-report_aggregate = Aggregat gemeldet
 operation-create_grant = Zugriff auf Artefakte einer Runde gewährt
 operation-put_artifact = Artefakt hochgeladen
 operation-put_task_template = Aufgabenvorlage hinzugefügt
-operation-record_evaluation = Evaluierung erfasst
 operation-report_sites = Status der Kliniken gemeldet
 operation-report_egress = Ausgehende Daten gemeldet
 operation-publish_policy = Richtlinie veröffentlicht
@@ -503,18 +502,13 @@ action-status-expired = Abgelaufen
 
 ## models/card.html
 
-summary-model-accuracy = <strong>Genauigkeit: { $accuracy } auf { $n } Testdatensätzen.</strong>
-summary-model-loss = <strong>Loss: { $loss } auf { $n } Testdatensätzen (niedriger ist besser).</strong>
-summary-model-not-evaluated = <strong>Dieses Modell wurde nicht evaluiert.</strong>
+summary-model-not-validated = <strong>Dieses Modell wurde nicht validiert.</strong>
 summary-model-withdrawn = Es beruht auf Datensätzen, deren Einwilligung widerrufen wurde.
 research-only = Nur für die Forschung, nicht für den klinischen Einsatz.
-compare-with-parent = Mit Vorgänger vergleichen
-compare-with-initial = Mit initialem Modell vergleichen
 model-card = Modellkarte
 purpose = Zweck
 components = Bestandteile
 components-value = { $base } mit { $size } trainierten Gewichten ({ $method })
-accuracy-with-interval = { $accuracy } (95-%-Konfidenzintervall: { $low } bis { $high })
 rounds-of-task = { $n ->
         [one] 1 finale Runde
        *[other] { $n } finale Runden
@@ -524,19 +518,16 @@ limitations = Einschränkungen
 contributions = Beiträge der Verbünde
 contributions-hint = in den Runden dieses Modells; Anzahl der Kliniken und Datensätze laut Selbstauskunft
 total-effect = Gesamteffekt (Nats)
-by-stratum = Ergebnisse nach Stratum
 download = Download
 download-adapter = Gewichte ({ $size })
 download-spec = Aufgabenspezifikation
 how-to-export = Laden Sie diese Dateien in einen Ordner und führen Sie diesen Befehl aus, um das Modell für andere Werkzeuge zu exportieren.
-summary-model-metric = <strong>{ $metric } auf { $n } Testdatensätzen.</strong>
 metric = Metrik
 how-to-use = Laden Sie diese Dateien in einen Ordner und führen Sie diesen Befehl aus, um mit dem Modell zu chatten. <code>collegium export</code> exportiert es für andere Werkzeuge.
 checksum-hint = Zur Prüfung der Gewichte muss <code>sha256sum</code> Folgendes ausgeben:
 base-model-digest = Hash des Basismodells
 lineage = Herkunft
 limitation-reports_unchecked = Die Angaben der Verbünde zu ihren Daten sind nicht überprüft.
-limitation-evaluated_by_admin = Die Ergebnisse auf einem zentralen Testset stammen vom Administrator des Konsortiums.
 limitation-no_clinical_validation = Das Modell wurde nicht im klinischen Einsatz geprüft.
 limitation-aggregates_unchecked = Der Hub hat nicht jede Runde dieses Modells nachgerechnet. Lassen Sie es von einem Validator prüfen.
 limitation-no_differential_privacy = Die Aufgabe hat keine Differential Privacy; das Modell kann daher Datensätze preisgeben.
@@ -576,7 +567,6 @@ too-few = zu wenige Fälle
 forest-hint = Balken sind 95-%-Konfidenzintervalle. Zeilen mit zu wenigen Fällen zählen dennoch zum Gesamtwert, den die gestrichelte Linie markiert.
 forest-ratio-hint = Bei beobachtet ÷ erwartet markiert sie 1; darüber unterschätzt das Modell das Risiko.
 forest-omitted = Weitere Zeilen in <code>validation.json</code>: { $n }.
-pooled-test-set = Zentrales Testset
 plot-roc = ROC-Kurve
 plot-roc-x = 1 − Spezifität
 plot-roc-y = Sensitivität
@@ -607,46 +597,18 @@ metric-hint-rmse = niedriger ist besser
 metric-hint-calibration_slope = ideal ist 1
 metric-hint-oe_ratio = ideal ist 1
 
-## models/compare.html
-
-initial-adapter = Initiales Modell
-versus = { $b } vs. { $a }
-summary-compare-choose = Wählen Sie in der Liste zwei Modelle aus, oder eines für den Vergleich mit dem initialen Modell seiner Aufgabe.
-summary-compare-differs = <strong>{ $name } ist um { $points } Prozentpunkte genauer.</strong> Der Unterschied ist statistisch signifikant.
-summary-compare-alike = <strong>Kein signifikanter Unterschied.</strong> Die Genauigkeit weicht um { $points } Prozentpunkte ab.
-summary-compare-same_test_set = <strong>Der Loss des neueren Modells weicht um { $change } ab (niedriger ist besser).</strong> Ob das signifikant ist, kann der Hub nicht prüfen.
-summary-compare-different_test_sets = <strong>Die Modelle wurden auf verschiedenen Testdaten evaluiert,</strong> daher sind die Ergebnisse nicht vergleichbar.
-summary-compare-not_evaluated = <strong>Mindestens eines der Modelle wurde nicht evaluiert.</strong>
-differences = Unterschiede
-property = Eigenschaft
-loss = Loss
-test-records = Testdatensätze
-accuracy-by-stratum = Genauigkeit nach Stratum
-largest-change-first = größte Änderung zuerst
-stratum = Stratum
-change = Änderung
-better = Besser
-worse = Schlechter
-not-significant = nicht signifikant
-unchanged = unverändert
-
 ## models/list.html
 
-accuracy-for-task = { $accuracy } für { $task }
-summary-models-evaluated = <strong>Aktuelle Genauigkeit: { $list }.</strong>
 summary-models = Jede finale Runde ergibt ein Modell, das Sie herunterladen können.
 summary-models-none = Noch keine Modelle. Das erste entsteht mit der ersten finalen Runde.
 filter = Filtern
 all-models = Alle Modelle
-compare-selected = Auswahl vergleichen
 model = Modell
 confidence-interval = 95-%-Konfidenzintervall
 range = { $low } – { $high }
 trained-by = Trainiert von
 finished = Abgeschlossen
-compare = Vergleichen
 latest = Neuestes
-loss-value = Loss { $loss }
 
 ## networks/enrolment.html
 
@@ -990,7 +952,6 @@ status = Status
 all = Alle
 task = Aufgabe
 rounds-completed = Abgeschlossene Runden
-accuracy = Genauigkeit
 approvals = Zustimmungen
 n-of = { $n } von { $total }
 n-required = { $n } erforderlich
@@ -1122,10 +1083,7 @@ elapsed = bisher { $time }
 pending = ausstehend
 waiting-for = Warten auf { $names }. Zeit bis zur Frist: { $time }
 waiting-overdue = Die Frist ist ohne Antwort von { $names } abgelaufen.
-accuracy-from = Genauigkeit, zuvor { $before }
-accuracy-baseline = Genauigkeit vor dem Training
-accuracy-caption = Genauigkeit
-not-evaluated = noch nicht evaluiert
+not-validated = noch nicht validiert
 terms-draw = Die Aufgabe hat { $rounds ->
         [one] 1 Runde
        *[other] { $rounds } Runden
@@ -1327,9 +1285,6 @@ controller-field-organisational_measures = Organisatorische Maßnahmen
 ## tasks/round.html
 
 summary-round-final = <strong>Diese Runde hat ein neues Modell ergeben.</strong>
-summary-round-better = <strong>Die Genauigkeit stieg von { $before } auf { $now }.</strong>
-summary-round-worse = <strong>Die Genauigkeit auf den Testdaten sank von { $before } auf { $now }.</strong>
-summary-round-same = <strong>Die Genauigkeit liegt bei { $now } (zuvor { $before }); die Änderung ist nicht signifikant.</strong>
 summary-round-no-better = <strong>Das Modell bleibt unverändert.</strong> Es wurden genügend Vorschläge angenommen, aber zu viele Voter bewerteten das Aggregat schlechter als seinen Vorgänger.
 summary-round-mostly-refused = <strong>Zu viele Vorschläge wurden abgelehnt, daher bleibt das Modell unverändert.</strong>
 summary-round-aborted = <strong>Diese Runde wurde abgebrochen und zählt nicht.</strong> Zu wenige Verbünde haben geantwortet oder übereingestimmt, oder die Aufgabe wurde pausiert.
@@ -1404,8 +1359,6 @@ void = Runde annullieren …
 
 ## tasks/task.html
 
-summary-task-accuracy = <strong>Die Genauigkeit liegt bei { $now }, vor dem Training bei { $before }.</strong>
-summary-task-accuracy-since = <strong>Die Genauigkeit liegt bei { $now }, nach Runde { $n } lag sie bei { $before }.</strong>
 summary-task-loss = <strong>Der Validierungs-Loss hat sich seit dem Start um { $change } Nats verändert (niedriger ist besser).</strong>
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss
@@ -1451,11 +1404,6 @@ loss-by-round-hint = Jede Runde addiert den Median der Änderungen, die ihre Vot
 loss-change = Loss-Änderung
 loss-range = { $low } bis { $high }
 model-unchanged = Modell unverändert
-accuracy-by-round = Genauigkeit pro Runde
-on-records = auf { $n ->
-        [one] 1 Testdatensatz
-       *[other] { $n } Testdatensätzen
-    }
 rounds = Runden
 round = Runde
 result = Ergebnis

@@ -177,7 +177,6 @@ operation-report_aggregate = Reported an aggregate
 operation-create_grant = Granted access to a round's artifacts
 operation-put_artifact = Uploaded an artifact
 operation-put_task_template = Added a task template
-operation-record_evaluation = Recorded an evaluation
 operation-report_sites = Reported site status
 operation-report_egress = Reported data egress
 operation-publish_policy = Published a policy
@@ -503,18 +502,13 @@ action-status-expired = Expired
 
 ## models/card.html
 
-summary-model-accuracy = <strong>Accuracy: { $accuracy } on { $n } test records.</strong>
-summary-model-loss = <strong>Loss: { $loss } on { $n } test records (lower is better).</strong>
-summary-model-not-evaluated = <strong>This model has not been evaluated.</strong>
+summary-model-not-validated = <strong>This model has not been validated.</strong>
 summary-model-withdrawn = It derives from records for which consent was withdrawn.
 research-only = For research only, not for clinical use.
-compare-with-parent = Compare with parent
-compare-with-initial = Compare with initial model
 model-card = Model card
 purpose = Purpose
 components = Components
 components-value = { $base } with { $size } of trained weights ({ $method })
-accuracy-with-interval = { $accuracy } (95 % confidence interval: { $low } to { $high })
 rounds-of-task = { $n ->
         [one] 1 final round
        *[other] { $n } final rounds
@@ -524,19 +518,16 @@ limitations = Limitations
 contributions = Contributions by network
 contributions-hint = in this model's rounds; hospital and record counts are self-reported
 total-effect = Total effect (nats)
-by-stratum = Results by stratum
 download = Download
 download-adapter = Weights ({ $size })
 download-spec = Task spec
 how-to-export = Download these files into one folder and run this command to export the model for other tools.
-summary-model-metric = <strong>{ $metric } on { $n } test records.</strong>
 metric = Metric
 how-to-use = Download these files into one folder and run this command to chat with the model. Use <code>collegium export</code> to export it for other tools.
 checksum-hint = To verify the weights, check that <code>sha256sum</code> prints:
 base-model-digest = Base model digest
 lineage = Lineage
 limitation-reports_unchecked = What networks report about their data is not verified.
-limitation-evaluated_by_admin = The results on a pooled test set come from the consortium's administrator.
 limitation-no_clinical_validation = The model has not been tested in clinical use.
 limitation-aggregates_unchecked = The hub has not recomputed every round of this model. Have a validator check it.
 limitation-no_differential_privacy = The task has no differential privacy, so the model may reveal records.
@@ -576,7 +567,6 @@ too-few = too few cases
 forest-hint = Bars are 95 % confidence intervals. Rows with too few cases still count in the overall value, which the dashed line marks.
 forest-ratio-hint = For observed ÷ expected it marks 1; above that, the model underestimates the risk.
 forest-omitted = Further rows in <code>validation.json</code>: { $n }.
-pooled-test-set = Pooled test set
 plot-roc = ROC curve
 plot-roc-x = 1 − specificity
 plot-roc-y = Sensitivity
@@ -607,46 +597,18 @@ metric-hint-rmse = lower is better
 metric-hint-calibration_slope = ideally 1
 metric-hint-oe_ratio = ideally 1
 
-## models/compare.html
-
-initial-adapter = Initial model
-versus = { $b } vs. { $a }
-summary-compare-choose = Select two models in the list, or select one to compare it with its task's initial model.
-summary-compare-differs = <strong>{ $name } is more accurate by { $points } percentage points.</strong> The difference is statistically significant.
-summary-compare-alike = <strong>No significant difference.</strong> Their accuracy differs by { $points } percentage points.
-summary-compare-same_test_set = <strong>The newer model's loss differs by { $change } (lower is better).</strong> The hub cannot test this difference for significance.
-summary-compare-different_test_sets = <strong>The models were evaluated on different test sets,</strong> so their results are not comparable.
-summary-compare-not_evaluated = <strong>At least one of the models has not been evaluated.</strong>
-differences = Differences
-property = Property
-loss = Loss
-test-records = Test records
-accuracy-by-stratum = Accuracy by stratum
-largest-change-first = largest change first
-stratum = Stratum
-change = Change
-better = Better
-worse = Worse
-not-significant = not significant
-unchanged = unchanged
-
 ## models/list.html
 
-accuracy-for-task = { $accuracy } for { $task }
-summary-models-evaluated = <strong>Latest accuracy: { $list }.</strong>
 summary-models = Every final round produces a model that you can download.
 summary-models-none = No models yet. The first final round produces one.
 filter = Filter
 all-models = All models
-compare-selected = Compare selected
 model = Model
 confidence-interval = 95 % confidence interval
 range = { $low } – { $high }
 trained-by = Trained by
 finished = Finished
-compare = Compare
 latest = Latest
-loss-value = loss { $loss }
 
 ## networks/enrolment.html
 
@@ -993,7 +955,6 @@ status = Status
 all = All
 task = Task
 rounds-completed = Rounds completed
-accuracy = Accuracy
 approvals = Approvals
 n-of = { $n } of { $total }
 n-required = { $n } required
@@ -1125,10 +1086,7 @@ elapsed = { $time } elapsed
 pending = pending
 waiting-for = Waiting for { $names }. Time to the deadline: { $time }.
 waiting-overdue = The deadline has passed with no response from { $names }.
-accuracy-from = accuracy, from { $before }
-accuracy-baseline = accuracy before training
-accuracy-caption = accuracy
-not-evaluated = not evaluated yet
+not-validated = not validated yet
 terms-draw = The task has { $rounds ->
         [one] 1 round
        *[other] { $rounds } rounds
@@ -1330,9 +1288,6 @@ controller-field-organisational_measures = Organisational measures
 ## tasks/round.html
 
 summary-round-final = <strong>This round produced a new model.</strong>
-summary-round-better = <strong>Accuracy improved from { $before } to { $now }.</strong>
-summary-round-worse = <strong>Accuracy on the test records dropped from { $before } to { $now }.</strong>
-summary-round-same = <strong>Accuracy went from { $before } to { $now }, which is not a significant change.</strong>
 summary-round-no-better = <strong>The model is unchanged.</strong> Enough proposals were accepted, but too many voters found the aggregate worse than its parent.
 summary-round-mostly-refused = <strong>Too many proposals were refused, so the model is unchanged.</strong>
 summary-round-aborted = <strong>This round was aborted and does not count.</strong> Too few networks responded or agreed, or the task was paused.
@@ -1407,8 +1362,6 @@ void = Void round …
 
 ## tasks/task.html
 
-summary-task-accuracy = <strong>Accuracy is { $now }, compared with { $before } before training.</strong>
-summary-task-accuracy-since = <strong>Accuracy is { $now }, compared with { $before } after round { $n }.</strong>
 summary-task-loss = <strong>The validation loss has changed by { $change } nats since the start (lower is better).</strong>
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network
@@ -1454,11 +1407,6 @@ loss-by-round-hint = Each round adds the median change that its voters found on 
 loss-change = Loss change
 loss-range = { $low } to { $high }
 model-unchanged = model unchanged
-accuracy-by-round = Accuracy by round
-on-records = on { $n ->
-        [one] 1 test record
-       *[other] { $n } test records
-    }
 rounds = Rounds
 round = Round
 result = Result

@@ -10,5 +10,6 @@ def upgrade() -> None:
     """Drop the tables, and rename the problem of a paused site."""
     op.execute("UPDATE sites SET problem = 'paused' WHERE problem = 'stopped'")
     op.drop_table("round_traffic")
+    op.drop_table("evaluations")
     op.drop_table("webhook_deliveries")
     op.drop_table("webhooks")

@@ -32,7 +32,6 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_lifecycle": _USERS,
     "get_model": _ALL,
     "get_model_card": _ALL,
-    "get_model_comparison": _ALL,
     "get_node": _ALL,
     "get_overview": _USERS,
     "get_round": _ALL,
@@ -51,7 +50,6 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_progress": _ALL,
     "list_rounds": _ALL,
     "list_faults": _ALL,
-    "list_task_evaluations": _ALL,
     "list_tasks": _ALL,
     "get_artifact_size": _ALL,
     # Adapters whose proposals are still sealed.
@@ -77,7 +75,6 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "pause_task": _ADMIN,
     "unpause_task": _ADMIN,
     "cancel_task": _ADMIN,
-    "record_evaluation": _ADMIN,
     # Drafting a task in a form.
     "list_task_templates": ("admin", "operator"),
     "put_task_template": _ADMIN,

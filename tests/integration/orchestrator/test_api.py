@@ -1,4 +1,4 @@
-"""REST API edge cases: tokens, roles, limits, errors, artifacts, events, actions, evaluations."""
+"""REST API edge cases: tokens, roles, limits, errors, artifacts, events, actions."""
 
 import json
 import select
@@ -267,46 +267,6 @@ def test_action_refused_by_the_chain_is_shown_with_the_reason(rig: Rig) -> None:
     rig.step()
     (shown,) = rig.get("/v1/governance-actions")["items"]
     assert (shown["task"], shown["status"], shown["error"]) == (None, "refused", "InvalidTerms")
-
-
-# --- evaluations
-
-
-EVALUATION = {
-    "name": "public test set",
-    "digest": sha256_digest(INITIAL_ADAPTER),
-    "records": 300,
-    "correct": 21,
-    "loss_nats": 3.2,
-}
-
-
-def test_evaluations(rig: Rig) -> None:
-    path = "/v1/tasks/1/rounds/0/evaluations"
-    assert rig.admin.post(path, json=EVALUATION).status_code == 404
-    rig.start_task()
-    assert rig.admin.post(path, json=EVALUATION).status_code == 201
-    assert rig.admin.post(path, json=EVALUATION | {"correct": 22}).status_code == 201
-    (item,) = rig.get("/v1/tasks/1/evaluations")["items"]
-    assert (item["round"], item["correct"], item["loss_nats"]) == (0, 22, 3.2)
-    assert rig.admin.post("/v1/tasks/1/rounds/7/evaluations", json=EVALUATION).status_code == 404
-    assert rig.admin.post(path, json=EVALUATION | {"correct": 301}).status_code == 422
-    one, other = {"name": "A", "records": 10, "correct": 5}, {"name": "Ä/B", "records": 290, "correct": 16}
-    first, _ = rig.admin.post(path, json=EVALUATION | {"strata": [one, other]}).json()["strata"]
-    assert (first["accuracy"], round(first["interval_low"], 4)) == (0.5, 0.2366)
-    wrong: dict[str, Any]
-    for wrong in (
-        {"strata": [one]},
-        {"strata": [one, other | {"correct": 17}]},
-        {"strata": [one, other | {"name": "A"}]},
-        {"strata": [one | {"correct": 11}, other | {"correct": 10}]},
-        {"strata": [one, other], "correct": None},
-    ):
-        assert rig.admin.post(path, json=EVALUATION | wrong).status_code == 422
-    assert rig.admin.post(path, json=EVALUATION | {"correct": None}).json()["accuracy"] is None
-    assert (
-        rig.get(f"/v1/models/compare?a={EVALUATION['digest']}&b={EVALUATION['digest']}")["a"]["strata"] == []
-    )
 
 
 # --- uploads

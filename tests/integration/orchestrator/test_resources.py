@@ -53,14 +53,6 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
         rig.reveal_all(number)
         rig.attest_all(number)
         rig.round_in("final", number)
-    for number, correct in ((1, 5), (2, 9)):
-        model = rig.get(f"/v1/tasks/1/rounds/{number}")["aggregate_digest"]
-        counts = {"records": 10, "correct": correct}
-        evaluation = {"name": "public test", "digest": model, "loss_nats": 1.0, **counts}
-        strata = [{"name": "a|b", **counts}] if number == 2 else []
-        rig.post(f"/v1/tasks/1/rounds/{number}/evaluations", evaluation | {"strata": strata})
-    only_loss = {"name": "written", "digest": model, "records": 3, "loss_nats": 2.0}
-    rig.post("/v1/tasks/1/rounds/2/evaluations", only_loss)
     yield rig
     rig.close()
 
@@ -164,14 +156,11 @@ def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:
     assert [model["digest"] for model in models] == [each["aggregate_digest"] for each in rounds]
     assert [model["is_latest"] for model in models] == [True, False]
     assert models[0]["parent_digest"] == models[1]["digest"]
-    assert [model["evaluation"]["accuracy"] for model in models] == [0.9, 0.5]
     assert [each["node"] for each in models[0]["trained_by"]] == sorted(
         {each["node"] for played in rounds for each in played["proposals"] if each["standing"] == "accepted"},
         key=str.lower,
     )
     assert (rig.get("/v1/models?task=1")["items"], rig.get("/v1/models?task=2")["items"]) == (models, [])
-    compared = rig.get(f"/v1/models/compare?a={models[1]['digest']}&b={models[0]['digest']}")
-    assert (compared["basis"], compared["overall"]["difference"]) == ("same_test_set", 0.4)
     first = rig.get("/v1/models?limit=1")
     assert rig.get(f"/v1/models?limit=1&cursor={first['next_cursor']}")["items"] == models[1:]
 
@@ -198,8 +187,6 @@ def test_model_card_shows_the_models_provenance(rig: Rig) -> None:
     assert [step["accepted"] for step in card["lineage"][1:]] == [
         sum(number == each for number, _ in accepted) for each in (1, 2)
     ]
-    assert [each["name"] for each in card["evaluations"]] == ["public test", "public test", "written"]
-    assert [len(each["strata"]) for each in card["results"]] == [1, 0]
     for network in card["networks"]:
         own = [each for each in card["contributions"] if each["node"] == network["node"]]
         assert network["rounds_accepted"] == len(own)
@@ -224,7 +211,6 @@ def test_human_readable_model_card(rig: Rig) -> None:
         "## Lineage",
         sha256_digest(INITIAL_ADAPTER),
         "| 900 |",
-        "| a\\|b | 0.9000 | 0.5958 to",
         base,
         "aurora",
     ):

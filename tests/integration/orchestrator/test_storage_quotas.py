@@ -15,13 +15,12 @@ from orchestrator.governance.members import policies
 from orchestrator.identity import tokens
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.models import service as models
 from orchestrator.options import AppOptions
 from orchestrator.web.idempotency import service as idempotency
 from orchestrator.worker.housekeeping import EVENT_RETENTION_S, INVITE_RETENTION_S, delete_expired_rows
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
-from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS
+from tests.support.orchestrator_rig import NETWORKS
 
 pytestmark = pytest.mark.both_databases
 
@@ -121,20 +120,6 @@ def test_policy_versions_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) 
         report(rig, NODE, number)
     kept = rig.get(f"/v1/nodes/{NODE}/policy/versions")["items"]
     assert [policy["version"] for policy in kept] == [3, 4, 5]
-
-
-def test_evaluations_per_round_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(models, "MAX_EVALUATIONS_PER_ROUND", FEW)
-    rig.execute_create_task()
-    rig.step_until(lambda: rig.get("/v1/tasks")["items"])
-    body = {"digest": sha256_digest(INITIAL_ADAPTER), "records": 10, "correct": 5, "loss_nats": 1.0}
-    path = "/v1/tasks/1/rounds/0/evaluations"
-
-    def record(name: int) -> int:
-        return int(rig.admin.post(path, json=body | {"name": str(name)}).status_code)
-
-    assert [record(name) for name in range(FEW + 1)] == [201] * FEW + [409]
-    assert record(0) == 201, "one that is there may be replaced"
 
 
 def test_old_entries_are_pruned(rig: Rig) -> None:

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.special import ndtr, stdtrit
 
-from contracts.api.confidence_intervals import wilson
+from contracts.validation.estimates import wilson
 from tier_local.learning.evaluation.results import Interval
 
 MIN_PATIENTS = 10

@@ -203,7 +203,6 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     )
     hub.assert_get("/", "idle", "problems", contains=message("alert-stalled", task=SPEC.name))
     scenario.track_waits()
-    scenario.evaluate(0, 21)
     scenario.train(1)
     hub.assert_get(
         "/tasks/1",
@@ -212,26 +211,24 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     )
     hub.assert_get("/", "training", "no-alerts", contains=message("summary-training", n=4))
     scenario.vote(1)
-    scenario.evaluate(1, 150)
     hub.assert_get(
         "/tasks/1",
-        "task-accuracy",
+        "task-loss",
         "task-running",
-        contains=message("summary-task-accuracy", now="50.0 %", before="7.0 %"),
     )
     hub.assert_get("/tasks", "tasks-running")
     hub.assert_get("/tasks/1/processing-record", "processing-record", contains="4 networks")
     scenario.emit(events.TaskPauseChanged(TASK, True))
-    hub.assert_get("/tasks/1", "task-accuracy", "task-paused")
+    hub.assert_get("/tasks/1", "task-loss", "task-paused")
     scenario.emit(events.TaskPauseChanged(TASK, False))
     scenario.request(2)
     scenario.emit(events.TaskCancelled(TASK))
-    hub.assert_get("/tasks/1", "task-accuracy", "task-ending")
+    hub.assert_get("/tasks/1", "task-loss", "task-ending")
     scenario.close(2, Phase.ABORTED)
     scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
     hub.assert_get(
         "/tasks/1",
-        "task-accuracy",
+        "task-loss",
         "task-cancelled",
         contains=message("summary-task-cancelled", n=1, total=3),
     )
@@ -358,19 +355,6 @@ def test_two_tasks_with_the_same_model_each_have_a_card(scenario: Scenario, hub:
         assert f'href="/tasks/{task}"' in browser.get(link).text
 
 
-def test_a_task_whose_initial_adapter_was_not_evaluated(scenario: Scenario, hub: Hub) -> None:
-    scenario.set_up_task()
-    for number in (1, 2):
-        scenario.play_round(number)
-        scenario.evaluate(number, 60 * number)
-    hub.assert_get(
-        "/tasks/1",
-        "task-accuracy-since",
-        "task-running",
-        contains=message("summary-task-accuracy-since", n=1, now="40.0 %", before="20.0 %"),
-    )
-
-
 def test_a_round_says_why_points_were_lost(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
     scenario.play_round(1)
@@ -383,11 +367,7 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
     def assert_round(number: int, *wanted: str, contains: str = "") -> None:
         hub.assert_get(f"/tasks/1/rounds/{number}", *wanted, contains=contains)
 
-    def compare(a: int, b: int) -> str:
-        return f"/models/compare?model={digest(f'aggregate {a}')}&model={digest(f'aggregate {b}')}"
-
     scenario.set_up_task(rounds=20)
-    scenario.evaluate(0, 21)
     scenario.train(1)
     scenario.commit(1, (AARE, BIRS, DOUBS))
     assert_round(1, "round-open", contains="for Cassarate Care")
@@ -403,48 +383,14 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
         contains=message("standing-reason-refused", effect="−2.210", limit="−0.250"),
     )
     hub.assert_get("/models", "models")
-    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-not-evaluated")
-    assert message("limitation-evaluated_by_admin") not in visible_text(
-        hub.browser().get(f"/models/{digest('aggregate 1')}").text
-    )
-    for number, correct in ((1, 150), (2, 153), (3, 60), (4, None), (5, None)):
-        if number > 1:
-            scenario.play_round(number)
-        scenario.evaluate(number, correct)
-    assert_round(
-        1,
-        "round-better",
-        "round-proposals",
-        contains=message("summary-round-better", now="50.0 %", before="7.0 %"),
-    )
-    assert_round(2, "round-same", "round-proposals")
-    assert_round(3, "round-worse", "round-proposals")
-    hub.assert_get(
-        "/models",
-        "models-evaluated",
-        "models",
-        contains=message("accuracy-for-task", accuracy="20.0 %", task="discharge-codes"),
-    )
-    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-accuracy")
-    hub.assert_get(f"/models/{digest('aggregate 4')}", "model-loss")
-    hub.assert_get("/models/compare", "compare-choose")
-    hub.assert_get(
-        compare(3, 1),
-        "compare-differs",
-        contains=message("summary-compare-differs", name="Round 1", points="30.0"),
-    )
-    hub.assert_get(compare(1, 2), "compare-alike")
-    alone = f"/models/compare?model={digest('aggregate 1')}"
-    hub.assert_get(
-        alone, "compare-differs", contains=message("summary-compare-differs", name="Round 1", points="43.0")
-    )
-    hub.assert_get(compare(4, 5), "compare-same_test_set")
-    scenario.play_round(6)
-    hub.assert_get(compare(1, 6), "compare-not_evaluated")
-    scenario.evaluate(6, 150, test_set_digest=digest("other records"))
-    hub.assert_get(compare(1, 6), "compare-different_test_sets")
+    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-not-validated")
+    scenario.validate(1, accuracy=0.5)
+    hub.assert_get("/models", "models", contains="Accuracy 0.500")
+    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-validated")
+    for number in (2, 3):
+        scenario.play_round(number)
     harmful = dict.fromkeys(HONEST, (-900_000,) * 3)
-    for number, scores, summary in ((7, HONEST, "round-no-better"), (8, harmful, "round-mostly-refused")):
+    for number, scores, summary in ((4, HONEST, "round-no-better"), (5, harmful, "round-mostly-refused")):
         with scenario.batched():
             scenario.train(number)
             scenario.commit(number)
@@ -454,9 +400,9 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
                 scenario.attest(number)
             scenario.close(number, Phase.REJECTED)
         assert_round(number, summary)
-    scenario.request(9)
-    scenario.close(9, Phase.ABORTED)
-    assert_round(9, "round-aborted")
+    scenario.request(6)
+    scenario.close(6, Phase.ABORTED)
+    assert_round(6, "round-aborted")
     scenario.emit(events.RoundVoided(TASK, 3))
     assert_round(3, "round-voided", "round-proposals")
 
@@ -531,7 +477,7 @@ def test_a_withdrawal(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/withdrawals/new", "report-withdrawal", node=DOUBS)
     hub.assert_post("/withdrawals/new", "withdrawal-none", node=DOUBS, task=1, first_round=2, records=1)
     hub.assert_post("/withdrawals/new", "withdrawal", node=AARE, task=1, first_round=2, records=1)
-    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-not-evaluated")
+    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-not-validated")
     hub.assert_get("/withdrawals/2/remedy", "remedy")
     hub.assert_post("/withdrawals/new", "report-withdrawal", node=AARE, task=1, first_round=9, records=1)
     hub.assert_post(
@@ -540,7 +486,7 @@ def test_a_withdrawal(scenario: Scenario, hub: Hub) -> None:
     page = f"/models/{digest('aggregate 2')}"
     hub.assert_get(
         page,
-        "model-not-evaluated",
+        "model-not-validated",
         "model-withdrawn",
         contains=message("remedy-kept") + " " + message("remedy-reason", text="A court has ruled so"),
     )

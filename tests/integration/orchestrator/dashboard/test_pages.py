@@ -243,15 +243,6 @@ def test_a_file_is_given_only_when_the_chain_names_it(scenario: Scenario) -> Non
     assert browser.get(f"/files/{SPEC.digest}/task.json").content == SPEC.canonical_bytes()
 
 
-def test_another_model_is_not_taken_for_the_federated_one(scenario: Scenario, browser: TestClient) -> None:
-    scenario.set_up_task()
-    scenario.play_round(1)
-    scenario.evaluate(1, 270, name="alone", digest=digest("a network alone"))
-    assert "90.0" not in browser.get("/tasks/1").text + browser.get("/tasks").text
-    scenario.evaluate(1, 150)
-    assert "50.0" in browser.get("/tasks").text
-
-
 def test_what_holds_a_round_up_is_said(scenario: Scenario, browser: TestClient) -> None:
     scenario.set_up_task()
     scenario.request(1)

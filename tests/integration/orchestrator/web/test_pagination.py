@@ -29,7 +29,6 @@ from orchestrator.database import UnitOfWork
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.identity.tables import TokenRecord
-from orchestrator.models.tables import EvaluationRecord
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import task_terms
@@ -74,10 +73,6 @@ def add_one_of_each(unit: UnitOfWork, number: int) -> None:
     unit[ProjectionRepository].save(
         RoundState(1, number, Phase.FINAL, DIGEST, (), (PhaseStart(Phase.FINAL, 1),))
     )
-    # Names whose order depends on case sensitivity, two per round.
-    name = ("a", "B", "c", "D", "e", "F", "g", "H")[number]
-    unit.merge(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 0.5))
-    unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 0.5))
     unit.add(PolicyVersion(address(1), number, DIGEST, "{}", 1))
     unit[AuditRepository].append(AuditEntry(**AUDITED, task=number))
     unit.add(
@@ -127,7 +122,6 @@ LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/faults": lambda item: (item["round"], int(item["node"], 16)),
     "/v1/tasks": lambda item: item["task"],
     "/v1/tasks/1/rounds": lambda item: item["round"],
-    "/v1/tasks/1/evaluations": lambda item: (item["round"], item["name"]),
     "/v1/tasks/9/rounds/1/reports": lambda item: int(item["node"], 16),
     "/v1/audit": lambda item: item["number"],
     "/v1/audit?operation=test": lambda item: item["number"],
@@ -191,7 +185,7 @@ def test_list_that_grows_during_paging_repeats_nothing(tmp_path: Path, databases
 
 def test_an_empty_list_is_one_empty_page(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
-    for path in ("/v1/nodes", "/v1/faults", "/v1/tasks", "/v1/tasks/1/evaluations"):
+    for path in ("/v1/nodes", "/v1/faults", "/v1/tasks"):
         assert rig.get(path) == {"items": [], "next_cursor": None}
     assert rig.admin.get("/v1/tasks/1/rounds").status_code == 404
     rig.close()
@@ -258,7 +252,7 @@ def test_forged_cursors_are_rejected(rig: Rig, cursor: str) -> None:
 
 def test_cursor_is_valid_only_for_its_own_list(rig: Rig) -> None:
     cursor = rig.get("/v1/tasks/1/rounds?limit=1")["next_cursor"]
-    for path in ("/v1/tasks/2/rounds", "/v1/faults", "/v1/tasks/1/evaluations"):
+    for path in ("/v1/tasks/2/rounds", "/v1/faults"):
         response = rig.admin.get(path, params={"cursor": cursor})
         assert (response.status_code, response.json()["code"]) == (422, "invalid_cursor")
 

@@ -15,7 +15,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, REPORT, adapter, task_spec
+from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, REPORT, task_spec
 
 pytestmark = pytest.mark.both_databases
 
@@ -121,16 +121,6 @@ def test_sealed_artifacts_are_kept(rig: Rig) -> None:
     assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
     age(rig, 400)
     assert retention(rig).sweep() == []
-
-
-def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
-    rig.start_task()
-    digest = rig.put(adapter(77.0))
-    body = {"name": "n", "digest": digest, "records": 1, "correct": 1, "loss_nats": 1.0}
-    rig.post("/v1/tasks/1/rounds/0/evaluations", body)
-    age(rig, 400)
-    assert retention(rig).sweep() == [sha256_digest(REPORT)]
-    assert is_stored(rig, digest)
 
 
 def test_nothing_is_removed_while_the_chain_state_is_unknown(rig: Rig) -> None:

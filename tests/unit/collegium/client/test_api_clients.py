@@ -97,7 +97,6 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "list_task_templates": lambda api: list(api.task_templates()),
     "put_task_template": lambda api: api.put_task_template(DIGEST),
     "delete_task_template": lambda api: api.delete_task_template(DIGEST),
-    "get_model_comparison": lambda api: api.compare_models(DIGEST, DIGEST),
     "export_evidence": lambda api: api.export_evidence(1, io.BytesIO()),
     "export_audit_log": lambda api: api.export_audit_log(io.BytesIO()),
     "get_model_card": lambda api: api.model_card(DIGEST),
