@@ -113,7 +113,7 @@ class Partitioner:
             ordered = sorted(patients[: size * count], key=lambda each: strata[each[0]])
             rest = patients[size * count :]
             parts = [ordered[at * size : (at + 1) * size] + rest[at::count] for at in range(count)]
-        return {f"network-{number}": part for number, part in enumerate(parts, 1)}
+        return dict(zip(name_networks(count), parts, strict=True))
 
     def _draw_dirichlet(
         self, patients: list[_Patient], strata: Sequence[int], alphas: list[float]
@@ -130,6 +130,11 @@ class Partitioner:
         raise InvalidInputError(
             f"alpha = {self.alpha} leaves one of {len(alphas)} networks nearly empty; raise it"
         )
+
+
+def name_networks(count: int) -> tuple[str, ...]:
+    """Return the names of the networks of a random partition."""
+    return tuple(f"network-{number}" for number in range(1, count + 1))
 
 
 def write_partition(

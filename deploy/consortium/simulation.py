@@ -33,7 +33,7 @@ from tier_local.site.policy.resources import VISIBLE_GPUS
 from tier_local.site.simulated import ApprovalOptions
 
 if TYPE_CHECKING:
-    from deploy.consortium.deployed.consortium import DeployedConsortium
+    from deploy.consortium.deployed.consortium import DeployedConsortium, LocalDeployment
 
 _MAX_THREADS = 256
 _EXTERNAL = "external"
@@ -60,7 +60,7 @@ def simulate(
     policy: Mapping[str, object] | None = None,
     hospital_policies: Mapping[str, Mapping[str, object]] | None = None,
     malicious: Collection[str] = (),
-    deployed: bool = False,
+    deployed: "bool | LocalDeployment" = False,
     out: str | Path | None = None,
     threads: int | None = None,
 ) -> Run:
@@ -101,6 +101,7 @@ def simulate(
         hospital_policies: Further changes for single hospitals, by `NETWORK/HOSPITAL`.
         malicious: The networks that reverse and boost their updates, and vote against all others.
         deployed: Start NVFlare, Flower, the hub and a chain, and verify the rounds. Needs a source checkout.
+            A `LocalDeployment` keeps running afterwards. Its folder replaces `out`, and keeps the records.
         out: A new folder for the run. Default: the first of `run`, `run-2`, … that does not exist.
         threads: CPU threads for each hospital. They change the result by rounding, whereas the number of
             hospitals that work at once does not. Default: 1, and all cores for `baselines` and `personalize`.
@@ -120,9 +121,11 @@ def simulate(
         )
     if threads is not None and not 1 <= threads <= _MAX_THREADS:
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
-    layout, preloading = RunLayout(_create_folder(out)), ExitStack()
+    layout = RunLayout(_create_folder(out)) if isinstance(deployed, bool) else deployed.layout
+    owns_folder, preloading = isinstance(deployed, bool), ExitStack()
     with ExitStack() as on_error:
-        on_error.callback(shutil.rmtree, layout.folder)
+        if owns_folder:
+            on_error.callback(shutil.rmtree, layout.folder)
         if not deployed:
             on_error.push(preloading).enter_context(preload_workers(threads or 1))
         folders = _place_records(task, data, partitioner, site_column, network_column, mapping, layout.data)
@@ -163,7 +166,7 @@ def simulate(
     try:
         with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
             for result in running.play():
-                save_round(run, result)
+                _save_round(run, result)
                 print_status(str(run.rounds[-1]))
             if len(run.rounds) < built.terms.rounds:
                 print_status("stopped early: the validation loss no longer improved enough")
@@ -173,16 +176,21 @@ def simulate(
         # These train one model at a time.
         consortium = replace(consortium, threads=threads or min(_MAX_THREADS, count_cores()))
         if baselines:
-            add_baselines(run, consortium, alone)
+            _add_baselines(run, consortium, alone)
         if personalize:
             add_hospital_runs(run, consortium, result.model, task.columns)
     finally:
-        # People pass runs around, so neither the records nor a hospital's own updates stay in one.
-        shutil.rmtree(layout.data, ignore_errors=True)
-        for site in (site for network in consortium.networks.values() for site in network.sites):
-            assert site.state_folder is not None
-            delete_checkpoints(site.state_folder)
+        if owns_folder:
+            _delete_private_files(consortium)
     return run
+
+
+def _delete_private_files(consortium: Consortium) -> None:
+    """Delete the records and the hospitals' own updates, because people pass runs around."""
+    shutil.rmtree(consortium.layout.data, ignore_errors=True)
+    for site in (site for network in consortium.networks.values() for site in network.sites):
+        assert site.state_folder is not None
+        delete_checkpoints(site.state_folder)
 
 
 def _apply_overrides(
@@ -321,10 +329,12 @@ def _require_daily_limits(consortium: Consortium) -> None:
 
 @contextmanager
 def _start(
-    task: Task, consortium: Consortium, malicious: Collection[str], *, deployed: bool
+    task: Task, consortium: Consortium, malicious: Collection[str], *, deployed: "bool | LocalDeployment"
 ) -> Iterator["InProcessConsortium | DeployedConsortium"]:
     backends = dict.fromkeys(malicious, POISONING_BACKEND)
-    if deployed:
+    if not isinstance(deployed, bool):
+        yield deployed.start(consortium, backends)
+    elif deployed:
         # Imported here because it needs the libraries of the hub and the nodes.
         from deploy.consortium.deployed.consortium import deploy_consortium
 
@@ -351,7 +361,7 @@ def _choose_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
     return workers
 
 
-def save_round(run: Run, result: RoundResult) -> None:
+def _save_round(run: Run, result: RoundResult) -> None:
     """Record a round in a run, and make its model the federated one."""
     run.add_adapter(FEDERATED, result.model.data)
     run.add_round(
@@ -367,7 +377,7 @@ def save_round(run: Run, result: RoundResult) -> None:
     )
 
 
-def add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> None:
+def _add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> None:
     """Train each of these networks alone, and then centrally, and store the adapters in a run."""
     # Imported here so that bad input is rejected before PyTorch is loaded.
     from deploy.consortium.baselines import Baselines

@@ -1,1 +1,1 @@
-"""`collegium demo`: a whole consortium on one machine, with real components. Start reading at `run.py`."""
+"""`collegium demo`: `simulate` with real components, on bundled data or a file. Start reading at `run.py`."""

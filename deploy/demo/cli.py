@@ -8,25 +8,24 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError, bad_input, exit_on_error, print_status
 from collegium.common.hub_errors import HubError
 from collegium.common.system.files import try_lock
 from collegium.common.system.supervisor import SignalWaiter
 from deploy.consortium.layout import RunLayout, require_anvil
-from deploy.demo.profile import PROFILES, Profile, ProfileName
+from deploy.demo.profile import PROFILES, ProfileName
 from tier_local.cli.common import translate_local_errors
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
     from deploy.consortium.deployed.hub import LocalHub
-    from deploy.demo.report import RunReport
-    from deploy.demo.run import DemoOptions
+    from tier_local.hospital.operations import Hospital
 
 DEFAULT_FOLDER = Path("var/demo")
 _DATA, _VARIATIONS, _EXISTING = "Your own model and data", "Variations", "An existing run"
@@ -140,12 +139,18 @@ def demo(
     # OpenMP reads this when PyTorch is imported. Spinning threads would take the cores from the hospitals.
     os.environ.setdefault("OMP_WAIT_POLICY", "passive")
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
+    from rich.console import Console
+
+    from deploy.consortium.deployed.consortium import LocalDeployment
+    from deploy.consortium.partition import name_networks
     from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.custom_data import DEMO_MODEL, CustomData
-    from deploy.demo.run import DemoOptions
+    from deploy.demo.run import DemoOptions, run_demo
 
     chosen = PROFILES[profile].with_privacy() if private else PROFILES[profile]
     chosen.require_memory()
+    if data is not None:
+        chosen = replace(chosen, networks=name_networks(len(chosen.networks)))
     inner_backends: dict[str, str] = {}
     if malicious:
         inner_backends[chosen.networks[-1]] = POISONING_BACKEND
@@ -154,19 +159,28 @@ def demo(
         inner_backends[chosen.networks[-2]] = BREAKING_BACKEND
         seats = len(chosen.networks)
         chosen = chosen.with_terms(proposers=seats, voters=seats, notice_s=chosen.terms["appeal_s"])
-    options = DemoOptions(
-        seed=seed,
-        baselines=baselines,
-        model_cache=model_cache.resolve(),
-        custom_data=None
+    own = (
+        None
         if data is None
-        else CustomData(data, tuple(column or ()), model or DEMO_MODEL, one_row_per_person),
-        money=money,
-        proxy=proxy,
-        inner_backends=inner_backends,
+        else CustomData(data, tuple(column or ()), model or DEMO_MODEL, one_row_per_person)
     )
-    if not _run(chosen, out, options, keep=keep).verified:
-        raise typer.Exit(ExitCode.FAILED)
+    options = DemoOptions(model_cache.resolve(), seed, baselines, own)
+    with (
+        translate_local_errors(),
+        new_run_folder(out) as layout,
+        _managed_processes(),
+        closing(LocalDeployment(layout, money, proxy, inner_backends)) as deployment,
+    ):
+        run_demo(chosen, options, deployment).print(Console(highlight=False))
+        if private:
+            typer.echo(_describe_privacy_spent(layout))
+        typer.echo(f"Adapter (PEFT): {layout.result}")
+        typer.echo(f"Learning curve: {layout.learning_curve}")
+        typer.echo(f"Report: {layout.report}")
+        if keep:
+            _serve_until_interrupted(deployment.hub)
+    location = () if out == DEFAULT_FOLDER else ("--out", str(layout.folder))
+    typer.echo(f"To reopen the dashboard: {_format_command('demo', '--reopen', *location)}")
 
 
 @contextmanager
@@ -191,22 +205,20 @@ def new_run_folder(folder: Path) -> Iterator[RunLayout]:
         yield layout
 
 
-def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) -> "RunReport":
-    from rich.console import Console
+def _load_hospitals(layout: RunLayout) -> "list[Hospital]":
+    from tier_local.hospital.operations import Hospital
 
-    from deploy.demo.report import print_report
-    from deploy.demo.run import DemoRun
+    files = layout.folder.glob(str(layout.hospital_settings("*", "*").relative_to(layout.folder)))
+    return [Hospital.load(file) for file in files]
 
-    with translate_local_errors(), new_run_folder(folder) as layout, _managed_processes():
-        run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
-        with closing(run.hub):
-            report = run.run()
-            print_report(report, layout, Console(highlight=False))
-            if keep:
-                _serve_until_interrupted(run.hub)
-    location = () if folder == DEFAULT_FOLDER else ("--out", str(layout.folder))
-    typer.echo(f"To reopen the dashboard: {_format_command('demo', '--reopen', *location)}")
-    return report
+
+def _describe_privacy_spent(layout: RunLayout) -> str:
+    budgets = [each for hospital in _load_hospitals(layout) for each in hospital.read_privacy_budget().tasks]
+    most = max(budgets, key=lambda each: each.epsilon)
+    return (
+        f"The {len(budgets)} hospitals each spent at most ε = {most.epsilon:.2f} "
+        f"of {most.max_epsilon:g} per {most.unit}. Their servers saw only sums."
+    )
 
 
 def _reopen(folder: Path) -> None:
@@ -225,12 +237,10 @@ def _reopen(folder: Path) -> None:
 
 def approve_at_all_hospitals(layout: RunLayout, spec_digest: str) -> str:
     """Approve one of the hub's tasks at every hospital of a run, and say what they agreed to."""
-    from tier_local.hospital.operations import Hospital
     from tier_local.site.simulated import ApprovalOptions, approve_simulated_task, describe_simulated_consent
     from tier_local.site.weights import is_own_start
 
-    files = layout.folder.glob(str(layout.hospital_settings("*", "*").relative_to(layout.folder)))
-    if not (hospitals := [Hospital.load(file) for file in files]):
+    if not (hospitals := _load_hospitals(layout)):
         raise bad_input(f"{layout.folder} has no hospitals: pass a run's folder as --out", "no_run")
     spec, rounds = _fetch_task(layout, spec_digest)
     # A task that was drafted at the hub can continue an earlier model.

@@ -1,4 +1,4 @@
-"""``collegium demo --data``: turn the user's file into a task draft and the data of eight hospitals."""
+"""``collegium demo --data``: draft a task for the user's file, and scale it down to fit a laptop."""
 
 import math
 import random
@@ -10,18 +10,15 @@ from pathlib import Path
 
 import numpy as np
 
-from collegium.common.system.files import atomic_write
-from deploy.consortium.partition import Partitioner, write_partition
-from deploy.demo.profile import DEMO_PARAMETERS, HOSPITALS_PER_NETWORK, NETWORK_NAMES
+from collegium.common.cli.output import print_status
+from deploy.demo.profile import DEMO_PARAMETERS, Profile
 from tier_local.common.errors import InvalidInputError, RecordsTooLongError
 from tier_local.learning.data.layout import parse_assignments
-from tier_local.learning.data.near_duplicates import group_near_duplicates
-from tier_local.learning.data.records import TRAINING_FILE, count_lines
 from tier_local.learning.data.row_files import Row, RowFile
 from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.tasks import drafting
-from tier_local.learning.tasks.check import CheckResult, record_text
+from tier_local.learning.tasks.check import CheckResult
 from tier_local.learning.tasks.task import Task
 
 DEMO_MODEL = str(Task.load(Path(__file__).with_name("icd10_task.json")).spec.base_model.source)
@@ -32,8 +29,9 @@ _MAX_EPOCHS = 2
 """Per round. More make a small data set overfit."""
 _CHAT_TOKENS = 256
 _MIN_BLOCKS = 8
-_SKEW = 0.7
-_MIN_RECORDS = 100
+_MIN_PATIENTS = 100
+_MIN_PATIENTS_FOR_GROUPS = 100
+"""Per hospital. A tenth is held out, which is twice the default ``min_group_records``."""
 
 # Token budgets with which a model of the demo's size takes about as long as the default demo.
 _TRAINING_TOKENS = 8_000
@@ -42,7 +40,7 @@ _HELDOUT_TOKENS = 3_000
 """Per hospital; each voter evaluates five adapters on them."""
 _TEST_TOKENS = 20_000
 _MAX_STEPS, _MAX_BATCH_SIZE = 10, 16
-_HELDOUT_RECORDS, _TEST_RECORDS = (4, 64), (20, 300)
+_HELDOUT_RECORDS, _TEST_RECORDS = (4, 64), (40, 300)
 """Minimum and maximum."""
 
 
@@ -122,80 +120,54 @@ class CustomData:
     model: str
     one_row_per_person: bool = False
 
+    def draft(self, profile: Profile, model_cache: Path) -> tuple[Task, RowFile, dict[str, object]]:
+        """Return the task, the sample of rows to simulate, and the changes to the policy that it needs.
 
-def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[Task, str]:
-    """Draft a task for a data file, and split its records into the hospitals' files and a test set.
+        Also downloads or copies the base model into ``model_cache``.
 
-    Uses a sample of at most 4,000 rows, without near-duplicates. Also downloads or copies the base model into
-    ``model_cache``, and scales the training down to fit a laptop.
-
-    Args:
-        data: The file and the base model.
-        model_cache: The folder to add the base model to.
-        seed: Seeds the partitioning.
-        out: The folder that receives the records.
-
-    Returns:
-        The task, and a summary for the user.
-
-    Raises:
-        InvalidInputError: The file or the model cannot be used.
-    """
-    file, named = SampledRows.sample(data.file), parse_assignments(data.columns, "--column")
-    draft = partial(
-        drafting.draft,
-        [file],
-        data.model,
-        model_cache=model_cache,
-        columns=named,
-        one_row_per_person=data.one_row_per_person,
-    )
-    try:
-        task = draft().expand()
-    except RecordsTooLongError:
-        # The demo takes no options. The draft warns, and says how many records it truncates.
-        task = draft(options={"too_long": "cut"}).expand()
-    task, checked = _check_records(task.update(data={"min_stratum_records": 1}), file)
-    # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
-    groups = (
-        group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)
-    )
-    unique = np.unique(groups, return_index=True)[1]
-    if checked.patients:
-        # Likewise, one record of each patient.
-        unique = unique[np.unique(np.array(checked.patients)[unique], return_index=True)[1]]
-    if len(unique) < _MIN_RECORDS:
-        raise InvalidInputError(
-            f"{data.file} has {len(unique)} usable records without duplicates and repeated patients, but the "
-            f"demo needs {_MIN_RECORDS}; run `collegium check` to see why records were dropped"
+        Raises:
+            InvalidInputError: The file or the model cannot be used.
+            CommandError: The model does not fit into memory.
+        """
+        rows = SampledRows.sample(self.file)
+        draft = partial(
+            drafting.draft,
+            [rows],
+            self.model,
+            model_cache=model_cache,
+            columns=parse_assignments(self.columns, "--column"),
+            one_row_per_person=self.one_row_per_person,
         )
-    folder, labels = task.load_kind().model_folder, checked.data.labels or ()
-    assert folder is not None
-    tokenizer = load_tokenizer(folder)
-    workload = Workload.for_laptop(
-        count_parameters(folder),
-        record_tokens=float(np.minimum(checked.lengths, task.settings["data"]["max_tokens"]).mean()),
-        passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
-    )
-    _write_records(checked.select(unique.tolist()), min(workload.test_records, len(unique) // 6), seed, out)
-    min_records = min(map(count_lines, out.glob(f"*/*/{TRAINING_FILE}")))
-    return _apply_workload(task, workload, folder, min_records), (
-        f"{len(unique)} records of {data.file.name} were split among eight hospitals and a test set. "
-        f"Each hospital trains up to {workload.steps} steps with batch size {workload.batch_size} per round."
-    )
-
-
-def _write_records(checked: CheckResult, test_records: int, seed: int, folder: Path) -> None:
-    """Write a stratified test set, and partition the other records so that each network has a specialty."""
-    count = len(checked.lines)
-    order = sorted(random.Random(seed).sample(range(count), count), key=checked.strata.__getitem__)
-    test = [order[(2 * number + 1) * count // (2 * test_records)] for number in range(test_records)]
-    rest = checked.select(sorted(set(order).difference(test)))
-    networks = Partitioner(len(NETWORK_NAMES), HOSPITALS_PER_NETWORK, _SKEW, seed=seed).assign(rest.strata)
-    write_partition(rest, dict(zip(NETWORK_NAMES, networks.values(), strict=True)), folder)
-    atomic_write(
-        folder / "test.jsonl", b"".join(checked.lines[each] + b"\n" for each in test), is_private=True
-    )
+        try:
+            task = draft().expand()
+        except RecordsTooLongError:
+            # The demo takes no options. The draft warns, and says how many records it truncates.
+            task = draft(options={"too_long": "cut"}).expand()
+        task, checked = _check_records(task.update(data={"min_stratum_records": 1}), rows)
+        folder, labels = task.load_kind().model_folder, checked.data.labels or ()
+        assert folder is not None
+        if (parameters := count_parameters(folder)) > DEMO_PARAMETERS:
+            profile.require_memory(parameters)
+        tokenizer = load_tokenizer(folder)
+        workload = Workload.for_laptop(
+            parameters,
+            record_tokens=float(np.minimum(checked.lengths, task.settings["data"]["max_tokens"]).mean()),
+            passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
+        )
+        # The test set will be the tenth of the records that each hospital sets aside.
+        checked = task.check([rows := SampledRows.sample(self.file, 10 * workload.test_records)])
+        if (patients := len(set(checked.patients or checked.lines))) < _MIN_PATIENTS:
+            raise InvalidInputError(
+                f"{self.file} has {patients} usable records of distinct patients, but the demo needs "
+                f"{_MIN_PATIENTS}; run `collegium check` to see why records were dropped"
+            )
+        print_status(
+            f"Using {len(checked.lines)} records of {self.file.name}. Each hospital trains up to "
+            f"{workload.steps} steps with batch size {workload.batch_size} per round."
+        )
+        hospitals = len(profile.networks) * profile.hospitals_per_network
+        task = _apply_workload(task, workload, folder, 0.8 * len(checked.lines) / hospitals)
+        return task, rows, {"min_group_records": 1} if patients < _MIN_PATIENTS_FOR_GROUPS * hospitals else {}
 
 
 def _check_records(task: Task, file: RowFile) -> tuple[Task, CheckResult]:
@@ -210,8 +182,8 @@ def _check_records(task: Task, file: RowFile) -> tuple[Task, CheckResult]:
     return task, task.check([file])
 
 
-def _apply_workload(task: Task, workload: Workload, model: Path, min_records: int) -> Task:
-    """Return the draft with the workload's steps and batch size, and LoRA on the upper layers only."""
+def _apply_workload(task: Task, workload: Workload, model: Path, records: float) -> Task:
+    """Return the draft with the workload's steps for a hospital's `records`, and LoRA on the upper layers."""
     # Imported here because it takes seconds, and invalid files should be rejected before that.
     from transformers import AutoConfig
 
@@ -221,8 +193,8 @@ def _apply_workload(task: Task, workload: Workload, model: Path, min_records: in
     # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
     # A draft's lower rate for free text would learn nothing in so few steps.
     rate = recommend_learning_rate(model) * math.sqrt(workload.batch_size / _MAX_BATCH_SIZE)
-    # Baselines get all epochs, so ask only for those that the smallest hospital needs to take all its steps.
-    epochs = min(_MAX_EPOCHS, (workload.steps + 1) * workload.batch_size / min_records)
+    # Baselines get all epochs, so ask only for those that a hospital needs to take all its steps.
+    epochs = min(_MAX_EPOCHS, (workload.steps + 1) * workload.batch_size / records)
     return task.update(
         name="trial",
         rounds=None,

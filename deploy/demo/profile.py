@@ -17,8 +17,8 @@ DEMO_PARAMETERS = 135_000_000
 """The size of SmolLM2-135M, for which the memory and the workload were measured."""
 
 _HERE = Path(__file__).parent
-_SHARED_MEMORY_GB, _HOSPITAL_MEMORY_GB = 4.0, 0.375
-"""From `make bench ONLY=demo`."""
+_SHARED_MEMORY_GB, _HOSPITAL_MEMORY_GB = 4.5, 0.375
+"""From `make bench ONLY=demo`, with room for the first run, which converts the base model."""
 
 
 @dataclass(frozen=True)

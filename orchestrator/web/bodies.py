@@ -1,6 +1,6 @@
 """Base class and field types for request bodies, which are defined next to their routes."""
 
-from typing import Annotated, Any
+from typing import Any
 
 from pydantic import (
     BaseModel,

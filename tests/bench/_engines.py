@@ -12,7 +12,7 @@ from typing import Literal
 
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
-from deploy.demo.report import RunReport
+from deploy.demo.report import DemoReport
 from tests.bench._engine_job import FOLDER_VARIABLE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
 from tests.bench._tasks import PROFILE, Task, add_model, make_scratch_folder
@@ -65,12 +65,12 @@ def run_flower(mode: Literal["simulated", "deployed"], task: Task) -> FlowerRun:
         return FlowerRun(time.monotonic() - start_s, json.loads((work / TRAFFIC_FILE).read_bytes()))
 
 
-def run_demo(folder: Path | None = None) -> RunReport:
+def run_demo(folder: Path | None = None) -> DemoReport:
     """Run `collegium demo`, by default in a new folder."""
     layout = RunLayout(folder or make_scratch_folder() / "demo")
     options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={add_model()}"]
     run_process([str(BIN / "collegium"), "demo", *options])
-    return RunReport.model_validate_json(layout.report.read_bytes())
+    return DemoReport.model_validate_json(layout.report.read_bytes())
 
 
 def run_isolated(module: str, *arguments: str) -> None:

@@ -14,11 +14,12 @@ import psutil
 from rich.console import Console
 
 from collegium.common.system.processes import ProcessTree
+from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.demo import profile
 from deploy.demo.cli import new_run_folder
-from deploy.demo.run import DemoOptions, DemoRun
 from tests.bench._rows import Row
 from tests.bench._size import TINY
+from tests.support.consortium import create_demo_consortium
 
 MAX_CORES = 0.05
 NETWORKS = profile.NETWORK_NAMES[:1] if TINY else profile.NETWORK_NAMES
@@ -35,10 +36,10 @@ def run() -> Iterator[Row]:
         ProcessTree(grace_seconds=5) as tree,
     ):
         tree.mark_children()
-        options = DemoOptions(seed=1, baselines=False, model_cache=Path(folder, "models"))
-        demo = DemoRun(replace(profile.TINY, networks=NETWORKS), layout, options, Console(quiet=True))
+        demo = LocalDeployment(layout, console=Console(quiet=True))
         try:
-            demo.start()
+            tiny = replace(profile.TINY, networks=NETWORKS)
+            demo.start(create_demo_consortium(tiny, layout, Path(folder, "models")))
             time.sleep(SETTLE_S)
             cores = _measure_cores(demo.hub.supervisor.processes())
             demo.hub.supervisor.check()

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import psutil
 
-from deploy.demo.evaluation import ROUND_PREFIX
-from deploy.demo.report import RunReport
+from deploy.demo.report import DemoReport
 from tests.bench._engines import run_demo
 from tests.bench._rows import Row
 from tests.bench._tasks import PROFILE, make_scratch_folder
+from tier_local.learning.evaluation.results import FEDERATED
 from tier_local.learning.run import RUN_FILE
 
 _MEMORY_INTERVAL_S = 2.0
@@ -63,7 +63,7 @@ def run() -> Iterator[Row]:
     test_set, peak_mb = demo.result().test_set, memory.result()
     how = f"peak sum of PSS, sampled every {_MEMORY_INTERVAL_S:g} s; in MB: {dict(peak_mb.most_common())}"
     yield Row.at_most("demo.memory_gb", peak_mb.total() / 1e3, "GB", 7, how)
-    accuracy = test_set.models[f"{ROUND_PREFIX}{rounds}"]["accuracy"]
+    accuracy = test_set.models[FEDERATED]["accuracy"]
     how = f"{test_set.records} test records; 95% interval {accuracy.low:.3f} to {accuracy.high:.3f}"
     yield Row.at_least("demo.accuracy", accuracy.value, "share", 0.74, how)
     # The first round starts what stays. The tiny form has no other.
@@ -77,7 +77,7 @@ def run() -> Iterator[Row]:
         yield Row.without_target(f"demo.cpu_s.{kind}", cpu_s, "s", "with its children that have ended")
 
 
-def _watch_rounds(demo: Future[RunReport], run_file: Path) -> _Usage:
+def _watch_rounds(demo: Future[DemoReport], run_file: Path) -> _Usage:
     """Follow this process's descendants until the demo ends. It records each round in `run_file`."""
     usage, known = _Usage(), set(psutil.pids())
     while not demo.done():
@@ -110,7 +110,7 @@ def _measure_cpu_s() -> dict[str, float]:
     return cpu_s
 
 
-def _watch_memory(demo: Future[RunReport]) -> Counter[str]:
+def _watch_memory(demo: Future[DemoReport]) -> Counter[str]:
     """Return the proportional set size of this process's descendants at its peak, in MB by kind."""
     peak = Counter[str]()
     while wait([demo], _MEMORY_INTERVAL_S).not_done:

@@ -14,8 +14,7 @@ from deploy.consortium.traffic import estimate_traffic
 from tests.bench._engines import run_demo, run_flower, run_process
 from tests.bench._rows import Row
 from tests.bench._tasks import PROFILE, build_demo_task, make_scratch_folder
-
-_AFTER_THE_ROUNDS = ("verify", "export", "test_set", "validation")
+from tier_local.learning.run import RUN_FILE
 
 
 def run() -> Iterator[Row]:
@@ -41,10 +40,13 @@ def _time_simulations() -> Iterator[Row]:
 
 
 def _time_deployments() -> Iterator[Row]:
-    report, flower = run_demo(), run_flower("deployed", task := build_demo_task(1))
-    ours_s = report.seconds_total - sum(report.seconds.get(step, 0) for step in _AFTER_THE_ROUNDS)
+    folder, start_unix_s = make_scratch_folder() / "demo", time.time()
+    report = run_demo(folder)
+    # Without baselines, the end of the last round is the last change to this file.
+    ours_s = (folder / RUN_FILE).stat().st_mtime - start_unix_s
+    flower = run_flower("deployed", task := build_demo_task(1))
     how = (
-        f"the demo took {ours_s:.0f} s from an empty folder to the end of its last round, with preparation, "
+        f"the demo took {ours_s:.0f} s from its process's start to its last round's end, with preparation, "
         f"voting and chain; a SuperLink and SuperNodes {flower.wall_s:.0f} s, on prepared data, without TLS"
     )
     yield Row.at_most("rivals.deployed_vs_flower", ours_s / flower.wall_s, "×", 1, how)

@@ -37,6 +37,6 @@ def test_demo_runs_behind_a_quirky_provider_with_s3(tmp_path: Path, s3: S3Server
     rounds = json.loads((run / "report.json").read_text())["rounds"]
     assert {each["phase"] for each in rounds} == {"final"}
     stored = {key.rpartition("/")[2] for key in s3.keys(bucket_url)}
-    assert {each["aggregate"] for each in rounds} <= stored
+    assert {each["aggregate_digest"] for each in rounds} <= stored
     assert KEY not in done.stdout
     assert [log.name for log in (run / "logs").iterdir() if KEY in log.read_text(errors="replace")] == []

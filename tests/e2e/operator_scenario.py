@@ -19,7 +19,6 @@ from typing import Any
 import httpx
 import schemathesis
 from hypothesis import HealthCheck, Phase, given, settings, strategies
-from rich.console import Console
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
@@ -28,16 +27,16 @@ from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
-from deploy.consortium.deployed.consortium import InnerMode
+from deploy.consortium.deployed.consortium import InnerMode, LocalDeployment
 from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
 from deploy.demo.profile import TINY
-from deploy.demo.run import DemoOptions, DemoRun
 from deploy.node.setup import NodeOptions, set_up_node
 from tests.deploy.pages import Page
+from tests.support.consortium import create_demo_consortium
 from tests.support.operator_api import authorize
 from tests.support.tinyproxy import running_tinyproxy
 
@@ -231,11 +230,10 @@ def main(folder: Path) -> None:
         del os.environ[name]
     (layout := RunLayout(folder / "run")).make()
     profile = replace(TINY, networks=("boreas",)).with_terms(min_seats=2)
-    options = DemoOptions(seed=1, baselines=False, model_cache=folder / "models", inner=InnerMode.SIMULATOR)
-    run = DemoRun(profile, layout, options, Console())
+    run = LocalDeployment(layout, inner=InnerMode.SIMULATOR)
     with running_tinyproxy(folder, 443) as proxy_url:
         try:
-            simulated = run.start()
+            simulated = run.start(create_demo_consortium(profile, layout, folder / "models"))
             install_and_start(run.hub, folder, proxy_url)
             simulated.create_task()
             operators = Operators(folder, *PORTS)

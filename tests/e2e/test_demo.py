@@ -100,7 +100,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert [len(entry["proposals"]) for entry in rounds] == [PROPOSERS]
     assert all(proposal["standing"] == "accepted" for entry in rounds for proposal in entry["proposals"])
     spec = TaskSpec.parse((tmp_path / "run" / "task" / "task.json").read_bytes())
-    assert rounds[0]["parent"] == spec.initial_adapter_digest
+    assert rounds[0]["parent_digest"] == spec.initial_adapter_digest
     assert spec.compression.method == "quantized_delta"
     assert report["verified"] is True
     audit = report["audit"]
@@ -109,21 +109,21 @@ def test_a_round_without_money_is_final_and_verified(
     assert report["test_set"]["samples"] == []
     # Final says that the voters' median improvement by the aggregate is not below 0; how much one tiny round
     # adds on the test set is nobody's promise.
-    assert list(report["test_set"]["models"]) == ["base", "round 1"]
+    assert list(report["test_set"]["models"]) == ["base", "federated"]
 
     assert report["validation"]["sites"] == 8
     assert report["money"] is None
     assert Deployment.parse(RunLayout(tmp_path / "run").deployment.read_bytes()).treasury is None
-    assert rounds[0]["faults"] == {}
+    assert rounds[0]["faults"] == []
     assert {key.name for key in RunLayout(tmp_path / "run").keys.iterdir()} == {"relayer"}
 
     # The processes that hold the nodes' keys signed what the nodes sent.
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("node-*.log")]
     assert sum("proposal signed" in log for log in logs) == PROPOSERS
 
-    artifact = rounds[-1]["aggregate"].removeprefix("0x")
+    artifact = rounds[-1]["aggregate_digest"].removeprefix("0x")
     stored = RunLayout(tmp_path / "run").artifacts / artifact[:2] / artifact
-    assert sha256_digest(stored.read_bytes()) == rounds[-1]["aggregate"]
+    assert sha256_digest(stored.read_bytes()) == rounds[-1]["aggregate_digest"]
     assert (tmp_path / "run" / "adapter" / "adapter_config.json").is_file()
     assert (tmp_path / "run" / "learning-curve.png").is_file()
     assert not (tmp_path / "run" / "logs" / "proxy.log").exists()
@@ -136,7 +136,7 @@ def test_a_round_without_money_is_final_and_verified(
     (link,) = re.findall(r"Dashboard: (\S+)", output)
     with copy.admin() as admin:
         assert admin.get(link).status_code == 200
-        assert admin.get("/v1/tasks/1/rounds/1").json()["aggregate_digest"] == rounds[0]["aggregate"]
+        assert admin.get("/v1/tasks/1/rounds/1").json()["aggregate_digest"] == rounds[0]["aggregate_digest"]
         actions = admin.get("/v1/governance-actions").json()["items"]
         assert {len(action["signed"]) for action in actions} == {2}
     (verify,) = re.findall(r"\S+/collegium verify .*", output)

@@ -3,20 +3,20 @@
 Deadlines pass in real time here. So the suite `deadlines` runs this file with nothing beside it.
 """
 
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from collegium.common.system.processes import ProcessTree
-from deploy.consortium.deployed.consortium import InnerMode
+from deploy.consortium.deployed.consortium import InnerMode, LocalDeployment
 from deploy.consortium.deployed.treasury import COLLATERAL, POOL
 from deploy.consortium.layout import MIN_PHASE_S, RunLayout
 from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
 from deploy.demo.profile import TINY
-from deploy.demo.report import RunReport
-from deploy.demo.run import DemoOptions, DemoRun
+from deploy.demo.report import DemoReport
+from deploy.demo.run import DemoOptions, run_demo
 from tests.support.paths import REPOSITORY
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
@@ -32,7 +32,7 @@ def importable_backends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(REPOSITORY))
 
 
-def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> RunReport:
+def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> DemoReport:
     """All these networks propose and vote; None is one that behaves."""
     seats = len(unruly)
     profile = replace(TINY, networks=tuple(unruly)).with_terms(
@@ -42,33 +42,27 @@ def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> Run
         attesting_s=PHASE_S,
         notice_s=MIN_PHASE_S,
     )
-    options = DemoOptions(
-        seed=1,
-        inner=InnerMode.SIMULATOR,
-        baselines=False,
-        model_cache=folder / "models",
-        money=money,
-        inner_backends={name: backend for name, backend in unruly.items() if backend},
-    )
+    backends = {name: backend for name, backend in unruly.items() if backend}
     layout = RunLayout(folder / "run")
-    layout.make()
     with ProcessTree(grace_seconds=5) as tree:
         tree.mark_children()
-        job = DemoRun(profile, layout, options, Console())
-        try:
-            report = job.run()
-        finally:
-            job.hub.close()
-    assert report.verified, report.verification_error
-    assert [each.phase for each in report.rounds] == ["final"]
+        with closing(
+            LocalDeployment(layout, money, inner_backends=backends, inner=InnerMode.SIMULATOR)
+        ) as deployment:
+            report = run_demo(profile, DemoOptions(folder / "models"), deployment)
+    assert [each.phase.label for each in report.rounds] == ["final"]
     return report
 
 
-def standings(report: RunReport) -> dict[str, str | None]:
-    return {proposal.network: proposal.standing for proposal in report.rounds[0].proposals}
+def standings(report: DemoReport) -> dict[str, str | None]:
+    return {report.networks[each.node]: each.standing for each in report.rounds[0].proposals}
 
 
-def points(report: RunReport) -> dict[str, int]:
+def faults(report: DemoReport) -> dict[str, str]:
+    return {report.networks[each.node]: each.fault for each in report.rounds[0].faults}
+
+
+def points(report: DemoReport) -> dict[str, int]:
     return {report.networks[node]: earned for node, earned in report.points.items()}
 
 
@@ -79,14 +73,14 @@ def test_of_five_one_poisons_and_one_is_late(tmp_path: Path) -> None:
     assert standings(report) == dict.fromkeys(("north", "south", "east"), "accepted") | {
         "poisoner": "refused"
     }
-    assert report.rounds[0].faults == {"late": "silent"}
+    assert faults(report) == {"late": "silent"}
     assert points(report)["poisoner"] < 0
 
 
 def test_of_four_one_poisons_and_one_is_late_with_its_adapter(tmp_path: Path) -> None:
     report = one_round(tmp_path, north=None, south=None, late=LATE_PROPOSER, poisoner=POISONING_BACKEND)
     assert standings(report) == {"north": "accepted", "south": "accepted", "poisoner": "refused"}
-    assert report.rounds[0].faults == {"late": "silent"}
+    assert faults(report) == {"late": "silent"}
     assert points(report)["poisoner"] < 0
 
 

@@ -4,12 +4,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from collegium.common.system.processes import MARK_VARIABLE, ProcessTree
+from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import TINY
-from deploy.demo.run import DemoOptions, DemoRun
+from deploy.demo.run import DemoOptions, run_demo
 from tier_local.site.policy.egress import read_rows
 
 
@@ -24,9 +24,9 @@ def test_a_private_round_is_verified_and_its_epsilon_reaches_the_model_card(
     )
     with ProcessTree(grace_seconds=5) as tree:
         monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
-        demo = DemoRun(profile, layout, DemoOptions(1, False, tmp_path / "models"), Console())
+        demo = LocalDeployment(layout)
         try:
-            assert demo.run().verified
+            run_demo(profile, DemoOptions(tmp_path / "models"), demo)
             entries = [row.entry for row in read_rows(layout.network("north") / "hospital-1/state")]
             sums = [each.use for each in entries if each.kind == "unmasking"]
             assert (sums.count("train"), "evaluate" in sums) == (4, True), "two refits, and the vote"

@@ -9,7 +9,7 @@ from contracts.protocol.messages import Approval, Domain, Revocation, Rotation
 from contracts.protocol.terms import Terms
 from orchestrator.web.access import permissions
 from tests.hostile.attempts import AttemptLog
-from tests.hostile.target import HOSTILE, VICTIM, Target
+from tests.hostile.target import Target
 from tier_global.keys import SigningKey
 
 NAME = "hostile network"
@@ -21,11 +21,11 @@ SECRET_SITE = "ward that nobody else may know of"
 
 def attack(target: Target, log: AttemptLog, times: int) -> None:
     """Try to act for another network, read its private data, and waste the relayer's gas."""
-    victim = target.node(VICTIM).address
-    with target.operator(VICTIM) as operator:
+    victim = target.node(target.victim).address
+    with target.operator(target.victim) as operator:
         sites = {"sites": [{"name": SECRET_SITE}]}
         operator.put(f"/v1/nodes/{victim}/sites", json=sites).raise_for_status()
-    with target.operator(HOSTILE, ADDRESS) as client:
+    with target.operator(target.hostile, ADDRESS) as client:
         for _ in range(times):
             for operation in target.operations():
                 if operation.name in SELF_SERVICE_OPERATIONS or operation.name == "follow_events":
@@ -50,7 +50,7 @@ def attack(target: Target, log: AttemptLog, times: int) -> None:
 def _no_op_messages(target: Target) -> Iterator[tuple[str, dict[str, object]]]:
     """Yield validly signed messages that would cost the relayer gas and change nothing."""
     domain = Deployment.parse(target.layout.deployment.read_bytes()).registry_domain
-    key, node = target.key(HOSTILE), target.node(HOSTILE).address
+    key, node = target.key(target.hostile), target.node(target.hostile).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
     yield f"/v1/nodes/{node}/rotations", _signed(Rotation(node=node, signer=node, **late), domain, key)
 
@@ -62,7 +62,7 @@ def _signed(message: Approval | Revocation | Rotation, domain: Domain, key: Sign
 def _forged(target: Target, victim: str) -> Iterator[tuple[str, dict[str, object]]]:
     """Yield messages in the victim's and the council's name, signed with the attacker's key."""
     deployment = Deployment.parse(target.layout.deployment.read_bytes())
-    key, other = target.key(HOSTILE), target.node(HOSTILE).address
+    key, other = target.key(target.hostile), target.node(target.hostile).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
     with target.admin() as admin:
         terms = Terms.parse(admin.get("/v1/tasks/1").raise_for_status().json()["terms"])

@@ -16,7 +16,6 @@ import psutil
 from contracts.protocol.deployment import Deployment
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import NETWORK_NAMES
 from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
 from tier_global.keys import SigningKey
@@ -24,8 +23,6 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.hub_link import sign_in
 
 TIMEOUT_S = 60.0
-HOSTILE, VICTIM = NETWORK_NAMES[-1], NETWORK_NAMES[0]
-"""The attacking network and its victim."""
 _DESCRIPTION = REPOSITORY / "docs/openapi.json"
 
 
@@ -51,6 +48,16 @@ class Target:
     hub_url: str
     output: str
     """The demo's output up to the time when the hub was ready."""
+
+    @property
+    def hostile(self) -> str:
+        """The attacking network."""
+        return max(each.name for each in self.layout.network("").iterdir())
+
+    @property
+    def victim(self) -> str:
+        """The network that it attacks."""
+        return min(each.name for each in self.layout.network("").iterdir())
 
     def client(self, token: str | None = None, address: str = "127.0.0.1") -> httpx.Client:
         """Return a client that connects from the given loopback address."""
@@ -80,7 +87,7 @@ class Target:
 
     def operations(self) -> list[Operation]:
         """Return every API operation, with path parameters that point at the victim."""
-        path_parameters = {"node": self.node(VICTIM).address, "digest": "0x" + "00" * 32}
+        path_parameters = {"node": self.node(self.victim).address, "digest": "0x" + "00" * 32}
         return operations(json.loads(_DESCRIPTION.read_bytes()), path_parameters)
 
     def resource_usage(self) -> ResourceUsage:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +22,13 @@ from collegium.client.api import Client
 from collegium.common.hub_errors import HubError
 from collegium.common.system.processes import MARK_VARIABLE, ProcessTree
 from contracts.protocol.settlement import ROUND_POINTS
+from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.deployed.services import BIN, common_environment, hub_environment
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES, TINY
-from deploy.demo.report import RunReport
-from deploy.demo.run import DemoOptions, DemoRun
+from deploy.demo.report import DemoReport
+from deploy.demo.run import DemoOptions, run_demo
 from tests.support import network_hosts
 from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts
@@ -48,9 +50,9 @@ class Run:
     """A demo that runs in the background."""
 
     hosts: NetworkHosts
-    job: DemoRun
+    job: LocalDeployment
     layout: RunLayout
-    ended: "Future[RunReport]"
+    ended: "Future[DemoReport]"
 
     def until(self, condition: Callable[[], object], what: str) -> None:
         """Wait for a condition, and fail early if the run ends first."""
@@ -152,15 +154,12 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
             networks={name: _host(hosts[name]) for name in NETWORK_NAMES},
             hospitals={names: _host(hosts[name]) for names, name in hospitals.items()},
         )
-        options = DemoOptions(
-            seed=1,
-            baselines=False,
-            proxy=True,
-            model_cache=tmp_path / "models",
-        )
-        job = DemoRun(TINY, layout, options, Console(file=log), demo_hosts)
+        with hosts[HUB].entered():
+            job = LocalDeployment(layout, proxy=True, hosts=demo_hosts, console=Console(file=log))
         try:
-            ended = executor.submit(_on, hosts[HUB], job.run)
+            ended = executor.submit(
+                _on, hosts[HUB], partial(run_demo, TINY, DemoOptions(tmp_path / "models"), job)
+            )
             yield Run(hosts, job, layout, ended)
         finally:
             job.hub.close()
@@ -192,9 +191,8 @@ def test_task_completes_despite_network_partitions(run: Run) -> None:
     hosts.heal(HUB)
 
     ended = run.ended.result(END_S)
-    assert ended.verified, ended.verification_error
     (closed,) = ended.rounds
-    assert closed.phase == "final"
+    assert closed.phase.label == "final"
     assert sum(ended.points.values()) <= ROUND_POINTS
     assert not closed.faults
     assert run.collegium("hub", "projection", "check")["block"] > 0
@@ -212,6 +210,6 @@ def _host(host: network_hosts.Host) -> Host:
     return Host(host.address, ("nsenter", f"--net={host.namespace_file}", "--"))
 
 
-def _on(host: network_hosts.Host, work: Callable[[], RunReport]) -> RunReport:
+def _on(host: network_hosts.Host, work: Callable[[], DemoReport]) -> DemoReport:
     with host.entered():
         return work()

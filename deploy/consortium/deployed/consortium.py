@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import count
 from pathlib import Path
@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Self
 
 from rich.console import Console
+from safetensors import SafetensorError
 
 from collegium.common.cli.output import print_status
 from collegium.task_folder import TERMS_FILE
@@ -33,12 +34,17 @@ from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.progress import RoundWatcher, show_step
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.consortium.deployed.supervisor import CommandRefusedError, ConsortiumError, contain_processes
-from deploy.consortium.deployed.treasury import fund_task
+from deploy.consortium.deployed.treasury import COLLATERAL, fund_task, wait_for_payout
 from deploy.consortium.layout import RunLayout, require_anvil, write_json
+from deploy.hub.proxy import find_nginx
 from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
 from tier_global.keys import create_key
 from tier_global.node.config import NodeConfig
+from tier_local.common.devices import count_gpus
 from tier_local.common.files import mmap_copy
+from tier_local.learning.models import model_cache
+from tier_local.site.idle import return_freed_memory
+from tier_local.site.policy.resources import within_free_memory
 
 INVITE_TTL_S = 3_600
 _VALIDATION_TIMEOUT_S = 3_600
@@ -99,21 +105,19 @@ class DeployedConsortium:
         return running
 
     def play(self) -> Iterator[RoundResult]:
-        """Create the task, yield each round's result, and then verify all rounds against the chain."""
+        """Create the task, yield each round's result, await any payout, and verify all against the chain."""
         task = self.create_task()
         yield from self.follow_rounds(task)
+        if self.hub.client.task(task).treasury:
+            with show_step(self.console, "Waiting for the payout"):
+                wait_for_payout(self.hub, task)
         with show_step(self.console, "Verifying every round"):
             self.hub.run_command(*self.hub.verify_arguments(task))
 
     def validate(self, model: Parent) -> Validation | None:
-        """Run `validate_task` for the task whose latest model this is."""
-        return self.validate_task(
-            max(each.task for each in self.hub.client.tasks() if each.parent_digest == model.digest)
-        )
-
-    def validate_task(self, task: int) -> Validation | None:
         """Have every network validate a task's latest model, and return the hub's result, if any did."""
         hub = self.hub
+        task = max(each.task for each in hub.client.tasks() if each.parent_digest == model.digest)
         with show_step(self.console, "Validating the model at the hospitals"):
             for name in self.consortium.networks:
                 command = (BIN / "collegium", "node", "validate", str(task), "--config")
@@ -273,19 +277,88 @@ class DeployedConsortium:
         )
 
 
+@dataclass
+class LocalDeployment:
+    """The daemons of one simulation, which run until `close`. Create it within `contain_processes`.
+
+    Attributes:
+        layout: The run's paths.
+        money: Deploy a treasury, and pay the task's reward pool and collaterals in test tokens.
+        proxy: Connect the nodes through nginx.
+        inner_backends: By network name, the class of an inner tier that misbehaves, as `module:Class`.
+        inner: Where the inner rounds run.
+        hosts: Where each party runs. Other hosts than this machine need `proxy`.
+        console: Receives the progress output.
+        hub: The chain and the hub.
+
+    Raises:
+        CommandError: Anvil or nginx is missing.
+    """
+
+    layout: RunLayout
+    money: bool = False
+    proxy: bool = False
+    inner_backends: Mapping[str, str] = field(default_factory=dict)
+    inner: InnerMode = InnerMode.DEPLOYED
+    hosts: Hosts = field(default_factory=Hosts)
+    console: Console = field(default_factory=lambda: Console(stderr=True, highlight=False))
+    hub: LocalHub = field(init=False)
+
+    def __post_init__(self) -> None:
+        require_anvil()
+        if self.proxy:
+            find_nginx()
+        self.layout.make()
+        self.hub = LocalHub(self.layout, HubAddresses.allocate(self.hosts.hub, proxy=self.proxy))
+        # This goes on in the background, while the caller prepares the data and builds the task.
+        self.hub.supervisor.share_imports(trains=self.inner is InnerMode.DEPLOYED)
+
+    def start(
+        self, consortium: Consortium, inner_backends: Mapping[str, str] | None = None
+    ) -> DeployedConsortium:
+        """Start the chain, the hub, the nodes and the hospitals, and print a link to the dashboard.
+
+        Args:
+            consortium: The task and the hospitals.
+            inner_backends: Further networks that misbehave.
+        """
+        _share_base_model(consortium)
+        with show_step(self.console, "Starting the chain and the hub"):
+            self.hub.start(collateral=COLLATERAL if self.money else None)
+        backends = {**self.inner_backends, **(inner_backends or {})}
+        running = DeployedConsortium.start(
+            consortium, self.hub, self.hosts, self.console, backends, self.inner
+        )
+        self.console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
+        return running
+
+    def close(self) -> None:
+        """Stop every daemon."""
+        self.hub.close()
+
+
 @contextmanager
 def deploy_consortium(
     consortium: Consortium, inner_backends: Mapping[str, str] | None = None
 ) -> Iterator[DeployedConsortium]:
     """Run a chain, a hub and a consortium's daemons on this machine during the block."""
-    require_anvil()
-    consortium.layout.make()
-    console = Console(stderr=True, highlight=False)
-    with contain_processes(), closing(LocalHub(consortium.layout, HubAddresses.allocate())) as hub:
-        hub.supervisor.share_imports(trains=True)
-        with show_step(console, "Starting the chain and the hub"):
-            hub.start()
-        yield DeployedConsortium.start(consortium, hub, Hosts(), console, inner_backends or {})
+    with contain_processes(), closing(LocalDeployment(consortium.layout)) as deployment:
+        yield deployment.start(consortium, inner_backends)
+
+
+def _share_base_model(consortium: Consortium) -> None:
+    """Let all hospitals map one float32 copy of the base model, instead of converting it each."""
+    from tier_local.learning.models.float32_copy import write_float32_copy  # This imports PyTorch.
+
+    base_model = consortium.task.spec.base_model
+    folder = model_cache.find(base_model, consortium.model_cache)
+    if folder and base_model.precision == "float32" and not count_gpus():
+        try:
+            with within_free_memory():
+                write_float32_copy(folder)
+        except (OSError, SafetensorError) as error:
+            print_status(f"warning: each hospital will hold its own copy of the base model: {error}")
+    return_freed_memory()
 
 
 def build_network_table(consortium: Consortium, name: str, inner: InnerMode) -> dict[str, object]:

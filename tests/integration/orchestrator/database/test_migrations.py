@@ -23,7 +23,7 @@ from tests.support.databases import Databases, all_rows
 
 SCHEMAS = {
     "0113": "e38982198cf07653",
-    "0114": "86dad11ff9a3c916",
+    "0114": "66c99319e49cb5d1",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 

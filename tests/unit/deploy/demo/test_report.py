@@ -7,8 +7,7 @@ import pytest
 from rich.console import Console
 
 from contracts.digests import ZERO_DIGEST
-from deploy.consortium.layout import RunLayout
-from deploy.demo.report import RunReport, print_report
+from deploy.demo.report import DemoReport
 from tier_local.learning.evaluation.results import BASE, Evaluation, MetricResult, Sample
 
 
@@ -51,29 +50,22 @@ def test_test_set_metrics_are_shown_and_samples_are_not_saved(
     test_set.models.update(make_evaluation("round 2", 1.5, accuracies[1]).models)
     relaxed = ("terms.voters = 3 (default: 4)",)
     sample = Sample(prompt="[/a patient]", reference="a", completions={BASE: "b"})
-    report = RunReport(
+    report = DemoReport(
         profile="tiny",
         seed=1,
-        relaxed_rules=relaxed,
-        poisoned_network=None,
         test_set=test_set.model_copy(update={"relaxed_rules": relaxed, "samples": (sample,)}),
+        validation=None,
         rounds=(),
-        points={},
-        money=None,
         networks={},
-        verified=True,
-        verification_error=None,
-        audit=None,
-        adapter_folder="adapter",
-        seconds={},
+        money=None,
+        audit={"rows": 1, "anchored_rows": 1},
         seconds_total=1,
     )
-    output = StringIO()
-    print_report(report, RunLayout(tmp_path), Console(file=output, width=200))
-    assert report.relaxed_rules[0] in output.getvalue()
+    report.print(Console(file=(output := StringIO()), width=200))
+    assert relaxed[0] in output.getvalue()
     assert title in output.getvalue()
     assert all(metric in output.getvalue() for metric in metrics)
     assert "round 2" in output.getvalue()
     assert sample.prompt in output.getvalue()
     report.save(file := tmp_path / "report.json")
-    assert RunReport.model_validate_json(file.read_bytes()).test_set.samples == ()
+    assert DemoReport.model_validate_json(file.read_bytes()).test_set.samples == ()

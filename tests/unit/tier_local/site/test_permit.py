@@ -543,9 +543,6 @@ USER_FILE_READERS = {
     "hospital/privacy_cli",
     "deploy/consortium/baselines",
     "deploy/consortium/consortium",
-    "deploy/demo/custom_data",
-    "deploy/demo/evaluation",
-    "deploy/demo/run",
 }
 # These write, delete or list a data set's files, or pass their names to a permit.
 FILE_MANAGERS = {
@@ -556,6 +553,7 @@ FILE_MANAGERS = {
     "nvflare/runners/sandbox_profiles",
     "deploy/consortium/partition",
     "deploy/consortium/simulation",
+    "deploy/demo/run",
 }
 
 
