@@ -18,23 +18,17 @@ from collegium.common.cli.output import (
     exit_with_checks,
     print_status,
 )
-from collegium.common.machine.encryption import (
-    IdentityOption,
-    RecipientOption,
-    create_backup_key,
-    parse_recipients,
-    read_identities,
-)
+from collegium.common.machine.maintenance_cli import build_maintenance_app
+from collegium.common.machine.services import mark_as_service
 from collegium.common.system.privileges import acting_as
-from collegium.common.system.settings_file import upgrade_settings
-from contracts.versions import HUB_SETTINGS
 from deploy.hub.components import Component, exec_component, listen_addresses, supervise_components
 from deploy.hub.errors import translate_errors
+from deploy.hub.settings_file import choose_settings_file, require_settings_file
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import read_deployment_file
-from orchestrator.cli.server import ConfigOption, audit_local_operation, load_hub_settings, require_schema
+from orchestrator.cli.server import ConfigOption, load_hub_settings, require_schema
 from orchestrator.cli.system_users import find_service_user
-from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
+from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
 app = CommandGroup(
@@ -141,7 +135,7 @@ def init(
         name: value for name, _, value in (each.partition("=") for each in set or ())
     }
     overrides |= {name: str(value) for name, value in named.items() if value is not None}
-    config = _target_config()
+    config = choose_settings_file()
     if start:
         require_systemd(is_system_install=config == DEFAULT_FILE)
     existing = read_deployment_file(deployment) if deployment else None
@@ -205,107 +199,16 @@ def start(
         if is_port_in_use(address):
             raise CommandError(f"port {address[1]} of the {component} is in use: is the hub already running?")
     configure_logs(settings.log_format == "lines")
+    mark_as_service("hub", config)
     supervise_components(settings)
 
 
-app.result_command("backup-key")(create_backup_key)
-
-
-@app.result_command("backup")
-def backup(
-    out: Annotated[
-        Path | None, typer.Option(help="New folder for the database, artifacts and built-in chain.")
-    ] = None,
-    keys_out: Annotated[Path | None, typer.Option(help="New folder for the keys and hub.toml.")] = None,
-    recipient: RecipientOption = None,
-    _config: ConfigOption = None,
-) -> CommandResult:
-    """Back up the hub into folders of files that are encrypted with age. The hub may keep running."""
-    from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
-
-    settings, config = _load_hub()
-    folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]
-    if not folders or (len(folders) == 2 and Path(os.path.commonpath(folders)) in folders):
-        raise bad_input("give --out, --keys-out or both; neither folder may contain the other", "bad_usage")
-    for folder in folders:
-        require_new_folder(folder)
-    lines, saved, recipients = [], None, parse_recipients(recipient)
-    if out is not None:
-        saved = back_up_data(settings, out.absolute(), recipients)
-        lines.append(f"the database and {len(saved.artifacts)} artifacts are in {out}")
-        if saved.chain_sha256 is not None:
-            lines.append(f"the chain is in {out}")
-    if keys_out is not None:
-        back_up_keys(settings, config, keys_out.absolute(), recipients)
-        lines.append(f"the keys and hub.toml are in {keys_out}")
-    with acting_as(find_service_user(settings)):
-        audit_local_operation(settings, "backup_keys" if keys_out else "backup")
-    if saved is not None and saved.damaged:
-        lines.append(
-            f"but {', '.join(saved.damaged)} are damaged on the hub: recover them from an older backup"
-        )
-        raise CommandError("; ".join(lines), code="damaged_artifacts")
-    data = {"out": out and str(out), "keys_out": keys_out and str(keys_out)}
-    return CommandResult(data | {"artifacts": saved and len(saved.artifacts)}, "\n".join(lines))
-
-
-@app.result_command("restore")
-def restore(
-    folder: Annotated[Path, typer.Argument(help="Folder created by `backup --out`.")],
-    keys: Annotated[
-        Path | None, typer.Option(help="Folder created by `backup --keys-out`; needed on a new machine.")
-    ] = None,
-    identity: IdentityOption = None,
-    replace: Annotated[
-        bool, typer.Option("--replace", help="Overwrite a database that is not empty.")
-    ] = False,
-    _config: ConfigOption = None,
-) -> CommandResult:
-    """Restore a stopped hub from a backup, and bring it up to date with the chain."""
-    from deploy.hub.restore import restore as run
-
-    identities = read_identities(identity)
-    created = _report_steps(run(_target_config(), folder.absolute(), keys, identities, may_replace=replace))
-    return CommandResult(
-        {"created": created}, "Next: `collegium hub doctor`, start the hub, and issue new API tokens"
-    )
-
-
-@app.result_command("upgrade")
-def upgrade(
-    backup_out: Annotated[
-        Path | None, typer.Option(help="New folder for the backup. Default: in state_folder.")
-    ] = None,
-    recipient: RecipientOption = None,
-    _config: ConfigOption = None,
-) -> CommandResult:
-    """After installing a new version: migrate the settings and the database, and regenerate service files.
-
-    Without --recipient it makes no backup, and refuses if the database needs a migration.
-    """
-    from deploy.hub.upgrade import upgrade as run
-
-    if (config := settings_file()) is not None:
-        upgrade_settings(config, HUB_SETTINGS)
-    created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute(), recipient))
-    return CommandResult(
-        {"created": created}, "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub"
-    )
+app.add_typer(build_maintenance_app("hub", "deploy.hub.maintenance_commands", translate_errors))
 
 
 def _load_hub() -> tuple[Settings, Path]:
-    config = settings_file()
-    if config is None:
-        raise bad_input(f"there is no {DEFAULT_FILE}: run `collegium hub init`, or pass --config", "no_hub")
+    config = require_settings_file()
     return load_hub_settings(), config
-
-
-def _target_config() -> Path:
-    config = settings_file()
-    if config is None and os.geteuid() != 0:
-        message = f"only root can write {DEFAULT_FILE}: run as root, or pass --config DIR/hub.toml"
-        raise bad_input(message, "not_root")
-    return config or DEFAULT_FILE
 
 
 def _report_steps(created: Iterable[str]) -> list[str]:

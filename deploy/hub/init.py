@@ -99,8 +99,8 @@ def initialise(
             and steps.read_schema_revision(settings) is not None
         ):
             raise bad_input(
-                f"the relayer's key {settings.relayer_key()} is missing: restore it from the key backup, "
-                "or create one with `collegium council key` and have the council approve name_helper",
+                f"the relayer's key {settings.relayer_key()} is missing: copy data/keys/relayer out of a "
+                "backup, or create one with `collegium council key` and have the council approve name_helper",
                 "no_relayer",
             )
         yield from chain(

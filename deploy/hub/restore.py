@@ -4,19 +4,22 @@ Tasks, rounds and members are indexed from the chain again. Audit rows cannot be
 resumes after the last anchored row, with an entry that records the gap.
 """
 
-from collections.abc import Sequence
+import hashlib
+import shutil
+import tempfile
 from contextlib import ExitStack, closing
 from itertools import chain as joined
 from pathlib import Path
 
-from pyrage.x25519 import Identity
+from pydantic import TypeAdapter, ValidationError
 from sqlalchemy import delete, select
 
 from collegium.common.access.audit_log import AuditLogRow
 from collegium.common.chain.client import EndpointPool
 from collegium.common.cli.exit_codes import ExitCode
-from collegium.common.cli.output import CommandError, bad_input, print_status
-from collegium.common.machine.encryption import UNENCRYPTED_NOTICE, read_chunks
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.machine.backup_archive import BackupReader
+from collegium.common.machine.encryption import read_chunks
 from collegium.common.system.privileges import acting_as
 from collegium.common.system.settings_file import migrate_settings, read_values
 from collegium.common.system.text_file import decode_text
@@ -25,14 +28,16 @@ from collegium.common.web.errors import DatabaseUnavailableError
 from collegium.verify.anchors import read_anchors
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
+from contracts.digests import Digest
+from contracts.protocol.deployment import Deployment, raise_for_other_version
 from contracts.versions import HUB_SETTINGS
 from deploy.hub import chain, steps
 from deploy.hub.backup import (
-    CHAIN_FILE,
-    MANIFEST_FILE,
-    SETTINGS_FILE,
-    BackupManifest,
-    BackupReader,
+    ARTIFACTS_PREFIX,
+    CHAIN_ENTRY,
+    DEPLOYMENT_ENTRY,
+    KEYS_PREFIX,
+    REVISION_ENTRY,
     list_key_files,
 )
 from deploy.hub.builtin_chain.service import ensure_chain_runs, restore_chain
@@ -64,9 +69,7 @@ from orchestrator.settings import Settings, build_settings
 from orchestrator.worker.indexer import Indexer
 
 
-def restore(
-    config: Path, folder: Path, keys: Path | None, identities: Sequence[Identity], *, may_replace: bool
-) -> steps.Progress:
+def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.Progress:
     """Replace a stopped hub's database with a backup, restore artifacts and keys, and index the chain.
 
     Revokes all API tokens, sessions, passkeys and open invites, and writes new admin and auditor
@@ -74,70 +77,54 @@ def restore(
     iterated. If it is interrupted, the hub refuses to start until the restore is repeated.
 
     Args:
-        config: The path of hub.toml; it is taken from ``keys`` if missing.
-        folder: The data backup.
-        keys: The key backup, needed on a new machine.
-        identities: The private keys of both backups.
+        config: The path of hub.toml. It and the keys are taken from the backup only if they are missing.
+        backup: The backup.
         may_replace: Allow overwriting a database that is not empty.
 
     Yields:
         A description of each completed step.
 
     Raises:
-        CommandError: The backup is damaged, incompatible or for another key, the hub is running, or it has
-            data and ``may_replace`` is false.
+        CommandError: The backup is incompatible, the hub is running, or it has data and ``may_replace`` is
+            false.
     """
-    data = BackupReader(folder, MANIFEST_FILE, identities)
-    secrets = None if keys is None else BackupReader(keys, SETTINGS_FILE, identities)
-    # Everything is decrypted once before the first change, so a wrong key or a damaged file changes nothing.
-    backup = data.verify()
     if config.exists():
-        source, text = config, config.read_bytes()
-    elif secrets is not None:
-        source = secrets.folder
-        text = migrate_settings(source, decode_text(secrets.read(SETTINGS_FILE)), HUB_SETTINGS).encode()
+        text = config.read_bytes()
     else:
-        raise bad_input(f"there is no {config}: give the key backup with --keys", "no_hub")
+        text = migrate_settings(config, decode_text(backup.settings), HUB_SETTINGS).encode()
     settings = trust_ca_file(
-        build_settings(read_values(source, Settings.model_fields, decode_text(text)), config)
+        build_settings(read_values(config, Settings.model_fields, decode_text(text)), config)
     )
-    _require_compatible(settings, backup)
-    key_files = list_key_files(settings, config)
-    saved = {name: secrets.read(name) for name in key_files if secrets is not None and secrets.has(name)}
-    for each in (data, secrets):
-        if each is not None and not each.is_encrypted:
-            print_status(f"{each.folder} {UNENCRYPTED_NOTICE}")
+    deployment = _require_compatible(settings, backup)
+    has_chain = CHAIN_ENTRY in backup.list_data()
     with lock_hub(config), ExitStack() as stack:
         yield from steps.write_settings(config, text, settings)
         make_folders(settings)
         hub = find_service_user(settings)
-        for name, (file, mode, is_hubs) in key_files.items():
-            if name in saved and not file.exists():
-                install_file(file, saved[name], mode, hub if is_hubs else None)
-                yield f"from the key backup: {file}"
+        for name, (file, mode, is_hubs) in list_key_files(settings, config).items():
+            if name in backup.list_data(KEYS_PREFIX) and not file.exists():
+                install_file(file, backup.read_data(KEYS_PREFIX + name), mode, hub if is_hubs else None)
+                yield f"from the backup: {file}"
         with acting_as(find_service_user(settings)):
             relayer = chain.read_relayer_address(settings)
-        if backup.chain_sha256 is None:
-            chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
+        if not has_chain:
+            chain.require_contracts(settings.chain_rpc_url(), deployment)
         require_stopped(settings)
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
             message = "the database is not empty: back it up with `collegium hub backup`, then add --replace"
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
-        if backup.chain_sha256 is not None:
-            yield restore_chain(settings, data.read(CHAIN_FILE))
+        if has_chain:
+            yield restore_chain(settings, backup.read_data(CHAIN_ENTRY))
             stack.enter_context(ensure_chain_runs(settings))
-            chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
-        yield from _load_artifacts(settings, backup, data)
+            chain.require_contracts(settings.chain_rpc_url(), deployment)
+        yield from _load_artifacts(settings, backup)
 
-        with data.open(backup.database, settings.state_folder) as dump:
-            install_file(restore_marker(settings), f"{folder}\n".encode(), PUBLIC_MODE)
-            install_file(settings.deployment_file, backup.deployment.to_json(), PUBLIC_MODE)
-            restore_database(settings, dump)
+        dump_digest = _load_database(settings, backup, deployment)
         with acting_as(find_service_user(settings)):
             migrate(settings.database_url)
             report = _revoke_credentials(settings)
-            gap = _resume_audit_log(settings, backup, relayer)
-            _catch_up(settings, backup)
+            gap = _resume_audit_log(settings, dump_digest, relayer)
+            _catch_up(settings, deployment)
             for role in ("admin", "auditor"):
                 (settings.token_folder / role).unlink(missing_ok=True)
         yield "the database, brought up to date with the chain: networks dismissed on it stay locked out"
@@ -175,30 +162,51 @@ def _is_empty(settings: Settings) -> bool:
     return not file.exists() if file is not None else steps.read_schema_revision(settings) is None
 
 
-def _require_compatible(settings: Settings, backup: BackupManifest) -> None:
-    if backup.revision not in revisions():
+def _require_compatible(settings: Settings, backup: BackupReader) -> Deployment:
+    """Return the backup's deployment if this version can restore it with these settings."""
+    try:
+        deployment = Deployment.model_validate_json(backup.read_data(DEPLOYMENT_ENTRY))
+    except ValidationError as error:
+        raise_for_other_version(error)
+        raise bad_input("the backup's deployment is invalid: use another backup", "invalid_backup") from None
+    # Not the manifest's version: the backup that a later release's `upgrade` makes must allow a rollback.
+    if backup.read_data(REVISION_ENTRY).decode() not in revisions():
         raise bad_input(
             "the backup is from another version of Collegium: install that version", "unknown_schema"
         )
-    if backup.database != dump_file_name(settings):
-        raise bad_input(
-            f"{backup.database} is from a different kind of database than database_url", "other_hub"
-        )
-    if settings.deployment_file.exists() and settings.deployment() != backup.deployment:
+    if dump_file_name(settings) not in backup.list_data():
+        raise bad_input("the backup is from a different kind of database than database_url", "other_hub")
+    if settings.deployment_file.exists() and settings.deployment() != deployment:
         raise bad_input(
             f"the backup belongs to different contracts than {settings.deployment_file}", "other_hub"
         )
+    return deployment
 
 
-def _load_artifacts(settings: Settings, backup: BackupManifest, data: BackupReader) -> steps.Progress:
+def _load_artifacts(settings: Settings, backup: BackupReader) -> steps.Progress:
     """Copy the backup's artifacts into the store, keeping any that are already there."""
-    with acting_as(user := find_service_user(settings)):
+    digests = TypeAdapter(list[Digest]).validate_python(backup.list_data(ARTIFACTS_PREFIX))
+    with acting_as(find_service_user(settings)):
         store = open_artifacts(settings)
-    for digest in backup.artifacts:
-        # Only root can read the backup, so open the file before switching to the hub's user.
-        with data.open(data.name_artifact(digest), settings.state_folder) as file, acting_as(user):
-            store.put(digest, read_chunks(file))
-    yield f"{len(backup.artifacts)} artifacts in {settings.artifact_folder}"
+        for digest in digests:
+            with backup.open_data(ARTIFACTS_PREFIX + digest) as file:
+                store.put(digest, read_chunks(file))
+    yield f"{len(digests)} artifacts in {settings.artifact_folder}"
+
+
+def _load_database(settings: Settings, backup: BackupReader, deployment: Deployment) -> str:
+    """Mark the restore as started, replace the database, and return the digest of its dump."""
+    # pg_restore needs a real file.
+    with tempfile.TemporaryFile(dir=settings.state_folder) as dump:
+        with backup.open_data(dump_file_name(settings)) as entry:
+            shutil.copyfileobj(entry, dump)
+        dump.seek(0)
+        digest = f"0x{hashlib.file_digest(dump, 'sha256').hexdigest()}"
+        dump.seek(0)
+        install_file(restore_marker(settings), b"", PUBLIC_MODE)
+        install_file(settings.deployment_file, deployment.to_json(), PUBLIC_MODE)
+        restore_database(settings, dump)
+    return digest
 
 
 def _revoke_credentials(settings: Settings) -> list[str]:
@@ -222,14 +230,14 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     return report
 
 
-def _catch_up(settings: Settings, backup: BackupManifest) -> None:
+def _catch_up(settings: Settings, deployment: Deployment) -> None:
     """Index the chain before the hub can start, or a dismissed network could sign in until the worker has."""
-    reader = RpcChainReader(EndpointPool(settings.chain_rpc_urls()), backup.deployment)
+    reader = RpcChainReader(EndpointPool(settings.chain_rpc_urls()), deployment)
     with closing(open_database(settings)) as database:
-        Indexer(database, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
+        Indexer(database, reader, SystemClock(), deployment.block, settings.confirmations).run_once()
 
 
-def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) -> Gap | None:
+def _resume_audit_log(settings: Settings, dump_digest: str, relayer: str) -> Gap | None:
     """Continue the audit log after its last on-chain anchor, and return the gap if rows were lost."""
     now_unix_s = SystemClock().now_unix_s()
     with closing(open_database(settings)) as database:
@@ -250,6 +258,6 @@ def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) 
                 gap = Gap(last.number + 1, epoch.last)
                 last = last.model_copy(update={"number": gap.last})
             entry = build_local_context(RESTORE).entry("done", now_unix_s)
-            facts = {"reason": gap and gap.reason, "body_digest": f"0x{backup.database_sha256}"}
+            facts = {"reason": gap and gap.reason, "body_digest": dump_digest}
             unit.add(AuditLogRow(**AuditRow.after(last, **dict(entry) | facts).model_dump()))
     return gap

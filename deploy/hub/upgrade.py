@@ -1,13 +1,11 @@
 """``collegium hub upgrade``: adapt a hub to a newly installed version."""
 
-from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 
 from collegium.common.cli.output import bad_input
-from collegium.common.machine.encryption import parse_recipients
+from collegium.common.machine.backup_archive import BackupRequest
 from deploy.hub import chain, steps
-from deploy.hub.backup import back_up_data
+from deploy.hub.backup import back_up_hub
 from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.folders import make_folders
 from deploy.hub.init import lock_hub
@@ -17,16 +15,13 @@ from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 
 
-def upgrade(
-    settings: Settings, config: Path, out: Path | None, public_keys: Sequence[str] | None
-) -> steps.Progress:
+def upgrade(settings: Settings, config: Path, request: BackupRequest | None) -> steps.Progress:
     """Back up and migrate the database, renew certificates, and regenerate the service files.
 
     Args:
         settings: The hub's settings.
         config: The path of hub.toml.
-        out: A new folder for the backup; None creates one in the state folder.
-        public_keys: The backup's recipients. They may be omitted if no migration is due.
+        request: The backup to make first. It may be omitted if no migration is due.
 
     Yields:
         A description of each completed step.
@@ -34,7 +29,7 @@ def upgrade(
     Raises:
         OtherContractVersionError: The contracts are of another version.
         CommandError: The chain has other contracts, or a migration is due while the hub runs or without a
-            recipient.
+            backup.
     """
     with lock_hub(config):
         require_no_restore(settings)
@@ -46,11 +41,13 @@ def upgrade(
         is_old = revision != revisions()[-1]
         if is_old:
             require_stopped(settings)
-        if is_old or out or public_keys:
-            out = out or settings.state_folder / "backups" / f"{datetime.now(UTC):%Y-%m-%dT%H%M%S}-{revision}"
+            if request is None:
+                message = "the database needs a migration, and a backup before it: give --out and --recipient"
+                raise bad_input(message, "backup_required")
+        if request is not None:
             # No upgrade changes an artifact.
-            back_up_data(settings, out, parse_recipients(public_keys), with_artifacts=False)
-            yield f"a backup of the database: {out}"
+            back_up_hub(settings, config, request, with_artifacts=False)
+            yield f"a backup without artifacts: {request.path}"
         if is_old:
             yield f"the database's tables, revision {steps.migrate_database(settings)}"
         make_folders(settings)

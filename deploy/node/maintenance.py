@@ -1,11 +1,11 @@
 """Backup and upgrade of a node's installation. Each step runs as the user who owns the files."""
 
 from pathlib import Path
-from typing import BinaryIO
 
-from collegium.common.machine.backup_archive import open_backup, read_entries
+from collegium.common.machine.backup_archive import BackupOutput, open_backup, read_entries
 from collegium.common.machine.commands import chown_subfolder, run_as_owner
 from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
 from collegium.common.system.privileges import find_owner
 from collegium.common.system.settings_file import update_setting
 from deploy.node.setup import (
@@ -27,13 +27,13 @@ from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.nvflare.provisioning.members import edit_members
 from tier_local.nvflare.runners.participant import upgrade_kit
 
-RESTORE_NOTICE = (
+_RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "
     "`collegium node hospital list`, and remove every hospital that has left or replaced its key since."
 )
 
 
-def back_up(file: Path, out: BinaryIO) -> list[str]:
+def back_up(file: Path, out: BackupOutput) -> list[str]:
     """Back up a node's settings, keys, CA, member list and signed messages, and return notices about it."""
     server_files = {}
     if (kit := load_checked_config(file).server_kit) is not None:
@@ -54,7 +54,7 @@ def upgrade(file: Path) -> dict[str, str]:
     return render_node_units(file, config, port)
 
 
-def finish_restore(file: Path, _old_folder: Path) -> None:
+def finish_restore(file: Path) -> None:
     """Drop unsigned approvals, and give the server its kit and access to the member list."""
     config, home = load_checked_config(file), file.parent
     run_as_owner(home, type(None), Decisions(file).expire)
@@ -78,9 +78,10 @@ def _read_kit(kit: Path) -> dict[Path, bytes]:
     return {kit / name: data for name, data in read_entries(Kit.load(kit).folder, *CONFIG_FOLDERS)}
 
 
-def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: BinaryIO) -> list[str]:
+def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: BackupOutput) -> list[str]:
     home, network, notices = config.file.parent, Network.read(config.file), []
-    with open_backup(out, "node", config.file, config.api) as backup:
+    with open_backup(out, "node", config.file) as backup:
+        add_operator_files(backup, home, config.api)
         backup.add_files(config.key_file, config.flower_key_file, *home.glob("*.key"))
         backup.add_files(config.deployment_file, config.ca_file, config.hub_ca_file)
         backup.add_entries(home, ENROLMENT_FILE)
@@ -108,3 +109,13 @@ def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
     if network.admin_kit is not None:
         upgrade_kit(network.admin_kit)
     return read_server_address(network)
+
+
+MAINTENANCE = InstallationMaintenance(
+    "node",
+    ("collegium-node.service", "collegium-node-api.service", "collegium-server.service"),
+    back_up,
+    finish_restore,
+    upgrade,
+    _RESTORE_NOTICE,
+)

@@ -33,7 +33,8 @@ def _export_path(variable: str, file: Path | None) -> None:
         click.get_current_context().call_on_close(undo)
 
 
-def _use_config(file: Path | None) -> Path | None:
+def use_config(file: Path | None) -> Path | None:
+    """Make a file, if given, the settings of the current command, and return it."""
     _export_path("COLLEGIUM_CONFIG", file)
     return file
 
@@ -45,7 +46,7 @@ def trust_ca_file(settings: "Settings") -> "Settings":
 
 
 _CONFIG_HELP = "The hub's settings file. Default: COLLEGIUM_CONFIG, then /etc/collegium/hub.toml."
-ConfigOption = Annotated[Path | None, typer.Option("--config", callback=_use_config, help=_CONFIG_HELP)]
+ConfigOption = Annotated[Path | None, typer.Option("--config", callback=use_config, help=_CONFIG_HELP)]
 
 
 app = typer.Typer(add_completion=False)
@@ -120,7 +121,7 @@ def become_hub_user() -> "Settings":
     # A partial restore may contain credentials that were revoked after the backup.
     require_no_restore(settings)
     # Export an absolute path: the settings are read again after the working directory changes.
-    _use_config(settings_file())
+    use_config(settings_file())
     become(find_service_user(settings))
     return settings
 

@@ -299,11 +299,11 @@ def test_journal_is_refused_if_in_use_or_damaged(hub: HubFolder) -> None:
 
 
 def test_restore_keeps_later_blocks_and_nodes_notice_lost_ones(hub: HubFolder, tmp_path: Path) -> None:
-    data, keys, checkpoint = tmp_path / "data", tmp_path / "keys", ChainCheckpoint(tmp_path / "checkpoint")
-    restore = ("hub", "restore", data, "--keys", keys, "--identity", write_identity(tmp_path))
+    data, checkpoint = tmp_path / "data", ChainCheckpoint(tmp_path / "checkpoint")
+    restore = ("hub", "restore", data, "--identity", write_identity(tmp_path))
     view = JsonRpcChainView(hub.anvil.rpc_url, hub.settings.deployment(), checkpoint=checkpoint)
     with ensure_chain_runs(hub.settings):
-        hub.run("hub", "backup", "--recipient", RECIPIENT, "--out", data, "--keys-out", keys)
+        hub.run("hub", "backup", "--recipient", RECIPIENT, "--out", data)
         saved_head = view.rpc.head()
         view.node(MEMBERS[0])
         view.rpc.request("eth_sendRawTransaction", sign_transfer())

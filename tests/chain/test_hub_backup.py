@@ -6,7 +6,6 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-import pyrage
 import pytest
 
 from collegium.common.machine.encryption import create_backup_key
@@ -27,7 +26,7 @@ from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.test_hub_init import Killed
 from tests.chain.world import World, wait_until
-from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
+from tests.support.backup_keys import RECIPIENT, write_identity
 from tests.support.databases import Databases
 from tests.support.orchestrator_rig import NETWORKS
 
@@ -46,10 +45,6 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 
 def restoring(folder: Path) -> tuple[object, ...]:
     return "hub", "restore", "--identity", write_identity(folder)
-
-
-def decrypt(file: Path) -> bytes:
-    return pyrage.decrypt(file.read_bytes(), [IDENTITY])
 
 
 def new_hub(folder: Path, anvil: Anvil, *options: str) -> HubFolder:
@@ -95,7 +90,7 @@ def test_backup_older_than_the_chain_restores_and_catches_up(
     anvil: Anvil, tmp_path: Path, databases: Databases, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hub = new_hub(tmp_path / "hub", anvil, f"--database-url={databases.empty(tmp_path / 'database')}")
-    backup, keys = tmp_path / "backup", tmp_path / "keys"
+    backup = tmp_path / "backup"
     old_token = (hub.settings.token_folder / "admin").read_text().strip()
     with running_worker(hub) as worker:
         anchor_all(hub, worker)
@@ -104,26 +99,21 @@ def test_backup_older_than_the_chain_restores_and_catches_up(
         assert worker.anchoring.run_once() is not None
         audit_local_operation(hub.settings, "last_saved")
         saved = hub.run(*VERIFY)["rows"]
-        hub.run(*BACKUP, "--out", backup, "--keys-out", keys)
+        hub.run(*BACKUP, "--out", backup)
         audit_local_operation(hub.settings, "lost")
         anchored = anchor_all(hub, worker)
         assert "stop it first" in hub.run_failing(3, *restoring(tmp_path), backup, "--replace")
     relayer = hub.settings.relayer_key().read_bytes().strip()
-    assert not any(relayer in decrypt(file) for file in backup.rglob("*") if file.is_file())
-    assert relayer in b"".join(map(decrypt, keys.iterdir()))
-    assert DIGEST[2:] not in str(list(backup.rglob("*")))
+    assert not any(secret in backup.read_bytes() for secret in (relayer, DIGEST[2:].encode()))
 
     shutil.rmtree(hub.folder)
     create_backup_key(other := tmp_path / "other.key")
-    hub.run_failing(2, "hub", "restore", backup, "--keys", keys, "--replace", "--identity", other)
-    for file in (*backup.glob("artifacts/*"), keys / "relayer.age"):
-        intact = file.read_bytes()
-        file.write_bytes(intact[:-1])
-        hub.run_failing(2, *restoring(tmp_path), backup, "--keys", keys, "--replace")
-        file.write_bytes(intact)
+    hub.run_failing(2, "hub", "restore", backup, "--replace", "--identity", other)
+    (truncated := tmp_path / "truncated").write_bytes(backup.read_bytes()[:-1])
+    hub.run_failing(2, *restoring(tmp_path), truncated, "--replace")
     assert not hub.folder.exists()
-    assert "--keys" in hub.run_failing(2, *restoring(tmp_path), backup)
-    assert "--replace" in hub.run_failing(3, *restoring(tmp_path), backup, "--keys", keys)
+    assert "--replace" in hub.run_failing(3, *restoring(tmp_path), backup)
+    assert hub.settings.relayer_key().read_bytes().strip() == relayer
     with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
         patch.setattr(restore, "migrate", _die)
         hub.run(*restoring(tmp_path), backup, "--replace")
@@ -168,17 +158,10 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
     hub.run("admin", "dashboard-link", "--user", "Ada")
 
 
-def test_unencrypted_backup_of_an_earlier_version_is_restored(anvil: Anvil, tmp_path: Path) -> None:
-    hub, backup, keys = new_hub(tmp_path / "hub", anvil), tmp_path / "backup", tmp_path / "keys"
-    hub.run(*BACKUP, "--out", backup, "--keys-out", keys)
-    for file in (*backup.glob("*.age"), *keys.iterdir()):
-        file.with_suffix("").write_bytes(decrypt(file))
-        file.unlink()
-    shutil.rmtree(backup / "artifacts")
-    shutil.copytree(hub.settings.artifact_folder, backup / "artifacts")
-    shutil.rmtree(hub.folder)
-    hub.run("hub", "restore", backup, "--keys", keys)
-    assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT
+def test_a_backup_folder_of_the_first_release_is_refused(anvil: Anvil, tmp_path: Path) -> None:
+    (tmp_path / "backup.json.age").touch()
+    code, response = HubFolder(tmp_path / "hub", anvil).invoke(*restoring(tmp_path), tmp_path)
+    assert (code, response["error"]["code"]) == (2, "incompatible_version")
 
 
 def _die(*_: object) -> None:
@@ -193,13 +176,11 @@ def test_upgrade_backs_up_first_and_damaged_backups_are_reported(
     original = unit.read_text()
     unit.write_text("of the version before")
     hub.run("hub", "upgrade")
-    assert not (hub.folder / "backups").exists()
     with monkeypatch.context() as patch:
         patch.setattr("deploy.hub.upgrade.revisions", lambda: ["newer"])
         assert "--recipient" in hub.run_failing(2, "hub", "upgrade")
-    hub.run("hub", "upgrade", "--recipient", RECIPIENT)
+    hub.run("hub", "upgrade", "--out", before := tmp_path / "before", "--recipient", RECIPIENT)
     assert unit.read_text() == original
-    (before,) = (hub.folder / "backups").iterdir()
     hub.run(*restoring(tmp_path), before, "--replace")
     assert hub.run(*VERIFY)["gaps"] == []
 
@@ -207,10 +188,7 @@ def test_upgrade_backs_up_first_and_damaged_backups_are_reported(
     stored.write_bytes(b"rotten")
     assert DIGEST in hub.run_failing(1, *BACKUP, "--out", backup)
     assert "exists" in hub.run_failing(2, *BACKUP, "--out", backup)
-    assert "--keys-out" in hub.run_failing(
-        2, *BACKUP, "--out", tmp_path / "a", "--keys-out", tmp_path / "a/keys"
-    )
-    with (backup / "database.sqlite3.age").open("ab") as file:
+    hub.run(*restoring(tmp_path), backup, "--replace")
+    with backup.open("ab") as file:
         file.write(b"\0")
     assert "damaged" in hub.run_failing(2, *restoring(tmp_path), backup, "--replace")
-    assert "not a backup" in hub.run_failing(2, *restoring(tmp_path), tmp_path, "--replace")

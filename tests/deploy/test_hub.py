@@ -159,12 +159,12 @@ def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
     assert deployed.hub.attempt("deploy/install.sh hub")[0] == 2, "it refuses while the hub runs"
     deployed.hub.follow(BACKUP_PAGE["upgrade"], RECIPIENT=RECIPIENT)
     deployed.wait_until_ready()
-    assert len(list(deployed.hub.file("/var/lib/collegium/backups").iterdir())) == 1
+    assert deployed.hub.file("/root/before-upgrade.zip.age").exists()
     assert re.search(r"\b1 node\D*registered", findings(deployed)["superlink"])
 
 
 def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deployed: Consortium) -> None:
-    deployed.hub.run("systemctl stop collegium-hub.target")
+    deployed.hub.run("collegium hub stop")
     until(lambda: not parts(deployed), WAIT_S, "the units' end")
     started = deployed.hub.start(
         f"exec > /var/log/collegium-hub.log 2>&1\n{deployed.page['start without systemd']}"

@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
@@ -238,11 +239,13 @@ def test_restore_never_writes_with_roots_privileges(deployed: Consortium) -> Non
         "mkdir -p /srv/volume/lost+found /srv/used/folder"
     )
     forged = hospital.file("/root/forged.zip")
-    forged.write_bytes(pyrage.decrypt(forged.read_bytes(), [IDENTITY]))
-    with ZipFile(forged, "a") as archive:
+    with ZipFile(plain := BytesIO(pyrage.decrypt(forged.read_bytes(), [IDENTITY])), "a") as archive:
         archive.writestr("external/etc/planted", "")
+    forged.write_bytes(pyrage.encrypt(plain.getvalue(), [IDENTITY.to_public()]))
+    hospital.run(f"echo {IDENTITY} > ~/forged.key")
     for folder, code in (("new", 2), ("volume", 2), ("used", 3)):
-        assert hospital.attempt(f"collegium hospital restore ~/forged.zip --folder /srv/{folder}")[0] == code
+        command = f"collegium hospital restore ~/forged.zip --identity ~/forged.key --config /srv/{folder}"
+        assert hospital.attempt(command)[0] == code
     assert not hospital.file("/etc/planted").exists()
 
 

@@ -34,7 +34,7 @@ def test_hub(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "hub", tmp_path)
     ports = {f"COLLEGIUM_{name}PORT": str(reserve_port()) for name in ("", "CHAIN_", "SUPERLINK_", "PROXY_")}
     with patch.dict(os.environ, ports, COLLEGIUM_CONFIG=str(home / "hub.toml")):
-        run("hub", "upgrade", "--recipient", RECIPIENT)
+        run("hub", "upgrade", "--out", tmp_path / "backup", "--recipient", RECIPIENT)
         with ensure_chain_runs(load_settings()):
             run("hub", "projection", "check")
     assert saved_states.read_hub_facts(home) == facts

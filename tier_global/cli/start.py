@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 from collegium.common.http.proxies import record_service_proxy
+from collegium.common.machine.services import mark_as_service
 from collegium.common.system.api_settings import build_api_command
 from collegium.common.system.forking import keep_fork_server
 from collegium.common.system.privileges import Account, UnsafePathError, require_delegated
@@ -58,6 +59,7 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
         server_kit = config.server_kit if NodePart.SERVER in parts else None
     # Not config.file: its symlinks are resolved, so the node's user could point it at any path.
     file = find_settings("node", config_file)
+    mark_as_service("node", file)
     commands: dict[str, list[str]] = {}
     if server_kit is not None:
         _require_kit(server_kit, user)

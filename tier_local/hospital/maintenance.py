@@ -2,10 +2,10 @@
 
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
 
-from collegium.common.machine.backup_archive import open_backup
+from collegium.common.machine.backup_archive import BackupOutput, open_backup
 from collegium.common.machine.commands import run_as_owner
+from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
 from contracts.digests import ZERO_DIGEST
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
@@ -19,20 +19,20 @@ from tier_local.site.policy.schema import PAUSE_FILE, read_policy
 from tier_local.site.settings import SITE_LOG_FILE
 from tier_local.site.weights import RECOMPUTED_FOLDER
 
-RESTORE_NOTICE = (
+_RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "
     "budget spent since then, and it has no records or models. Bring these up to date, and then run "
     "`collegium hospital resume`. Private tasks also need `collegium hospital privacy recover`."
 )
 
 
-def back_up(file: Path, out: BinaryIO) -> list[str]:
+def back_up(file: Path, out: BackupOutput) -> list[str]:
     """Back up a site's settings, key, policy, egress log and consent ledger, and return notices about it."""
     run_as_owner(file.parent, type(None), lambda: _write_backup(file.resolve(), out))
     return ["It contains no records, checkpoints, models or plugins."]
 
 
-def finish_restore(file: Path, _old_folder: Path) -> None:
+def finish_restore(file: Path) -> None:
     """Mark the restored state, so that the site's sandbox cannot skip the recovery of the budget."""
     run_as_owner(file.parent, type(None), lambda: _mark_state(HospitalSettings.read(file)))
 
@@ -42,12 +42,13 @@ def upgrade(file: Path) -> dict[str, str]:
     return render_hospital_units(file, run_as_owner(file.parent, HospitalSettings, lambda: _upgrade(file)))
 
 
-def _write_backup(file: Path, out: BinaryIO) -> None:
+def _write_backup(file: Path, out: BackupOutput) -> None:
     settings = HospitalSettings.read(file)
     state = settings.state_folder
     # A backup with an invalid policy could not be restored.
     read_policy(settings.policy_file)
-    with open_backup(out, "hospital", file, settings.api) as backup:
+    with open_backup(out, "hospital", file) as backup:
+        add_operator_files(backup, file.parent, settings.api)
         backup.add_files(settings.policy_file)
         # A restored site starts paused, because it would train on records that were withdrawn since.
         backup.add_bytes(settings.policy_file.with_name(PAUSE_FILE), b"")
@@ -78,3 +79,13 @@ def _mark_state(settings: HospitalSettings) -> None:
     # The site and the doctor report an unusable ledger.
     with suppress(PolicyRefusalError), consent.open_ledger(settings.state_folder):
         pass
+
+
+MAINTENANCE = InstallationMaintenance(
+    "hospital",
+    ("collegium-hospital.service", "collegium-hospital-api.service"),
+    back_up,
+    finish_restore,
+    upgrade,
+    _RESTORE_NOTICE,
+)

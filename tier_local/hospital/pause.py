@@ -28,7 +28,7 @@ def pause_site(settings_file: Path) -> None:
         except OSError as error:
             failures.append(f"{file}: {error.strerror}")
     if failures:
-        remedy = "create the file as root, or stop the site with `systemctl stop collegium-hospital`"
+        remedy = "create the file as root, or stop the site with `collegium hospital stop`"
         raise CommandError(
             f"the site may still be working ({'; '.join(failures)}): {remedy}", code="not_paused"
         )

@@ -1,49 +1,78 @@
-"""The backup file of a node or a hospital: a ZIP archive with a manifest, which `encryption` wraps.
+"""The backup file of a hub, a node or a hospital: a ZIP archive with a manifest, encrypted with age.
 
 Files in the machine's folder are stored under `home/`, and restored relative to the new folder. Files that
-the settings place elsewhere are stored under `external/`, and restored to their absolute paths.
+the settings place elsewhere are stored under `external/`, and restored to their absolute paths. `data/` holds
+what the role puts back by itself, such as the hub's database.
 
-A service's user controls what a backup contains, so root must never read or write these paths itself.
+At a node or a hospital, a service's user controls what a backup contains, so root must never read or write
+these paths itself.
 """
 
 import os
 import shutil
 import sqlite3
 import stat
+import tempfile
 import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from io import BytesIO
 from pathlib import Path, PurePosixPath
-from typing import BinaryIO
-from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
+from typing import IO, BinaryIO
+from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 from pydantic import BaseModel
+from pyrage.x25519 import Identity, Recipient
 
 import collegium
 from collegium.common.cli.output import bad_input
-from collegium.common.machine.api.store import ApiStore
-from collegium.common.machine.commands import DECISIONS_FOLDER
-from collegium.common.machine.errors import ConflictError
-from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, ApiSettings
-from collegium.common.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer
-from collegium.common.system.settings_file import Machine
+from collegium.common.machine.encryption import decrypt, open_encrypted
+from collegium.common.system.files import PARTIAL_PREFIX, atomic_writer, sync_folder
+from collegium.common.system.privileges import create_folders
+from collegium.common.system.settings_file import MachineRole
 from contracts.api.lifecycle import UnixSeconds
-from contracts.versions import Version, parse_series
+from contracts.versions import Version
 
-RESTORE_MARKER = "restore-in-progress"
-"""A file with the manifest, which lets an interrupted restore continue with the same backup."""
 _MANIFEST_FILE = "backup.json"
+_DATA_PREFIX = "data/"
 _LOCK_TIMEOUT_S = 60.0
 
 
 class BackupManifest(BaseModel):
     """The origin of a backup."""
 
-    machine: Machine
+    machine: MachineRole
     folder: Path
     version: Version
     created_unix_s: UnixSeconds
+
+
+@dataclass(frozen=True)
+class BackupOutput:
+    """The open file of a new backup, and the public keys to encrypt to. A fork can write to it."""
+
+    file: BinaryIO
+    recipients: Sequence[Recipient]
+
+
+@dataclass(frozen=True)
+class BackupRequest:
+    """The path of a new backup, and the public keys to encrypt to."""
+
+    path: Path
+    recipients: Sequence[Recipient]
+
+    @contextmanager
+    def create(self) -> Iterator[BackupOutput]:
+        """Open the file, which appears only if the block succeeds. Raises `CommandError` if it exists."""
+        if self.path.exists():
+            raise bad_input(f"{self.path} exists: choose a new file", "bad_file")
+        create_folders(self.path.parent)
+        with atomic_writer(self.path, is_private=True, overwrite=False) as file:
+            yield BackupOutput(file, self.recipients)
+        sync_folder(self.path.parent)
 
 
 class BackupWriter:
@@ -71,24 +100,101 @@ class BackupWriter:
         if name not in self._archive.namelist():
             self._archive.writestr(name, data)
 
+    def add_data(self, name: str, chunks: Iterable[bytes]) -> None:
+        """Add an entry of any size for `BackupReader.open_data`. It is not compressed."""
+        with self._archive.open(ZipInfo(_DATA_PREFIX + name), "w", force_zip64=True) as entry:
+            for chunk in chunks:
+                entry.write(chunk)
+
+
+class BackupReader:
+    """A decrypted backup whose checksums and paths are valid. Obtain it from `read_backup`."""
+
+    def __init__(self, archive: ZipFile) -> None:
+        self._archive = archive
+        self.manifest = BackupManifest.model_validate_json(archive.read(_MANIFEST_FILE))
+        self.settings = archive.read(f"home/{self.manifest.machine}.toml")
+        self.map_files(Path())
+        if (damaged := archive.testzip()) is not None:
+            raise ValueError(damaged)
+
+    def map_files(self, home: Path) -> dict[Path, str]:
+        """Return each file's entry, by the path that it gets in a restore to the folder ``home``."""
+        roots, files = {"home": home, "external": Path("/")}, {}
+        for name in self._archive.namelist():
+            if name != _MANIFEST_FILE and not name.startswith(_DATA_PREFIX):
+                root, *parts = PurePosixPath(name).parts
+                if not parts or ".." in parts:
+                    raise ValueError(name)
+                files[roots[root].joinpath(*parts)] = name
+        return files
+
+    def extract(self, entry: str, file: Path) -> None:
+        """Write an entry of `map_files` to a private file, and create its missing folders."""
+        for folder in reversed(file.parents):
+            folder.mkdir(mode=0o700, exist_ok=True)
+        with self._archive.open(entry) as source, atomic_writer(file, is_private=True) as target:
+            shutil.copyfileobj(source, target)
+
+    def list_data(self, prefix: str = "") -> list[str]:
+        """Return the names from `BackupWriter.add_data` that start with a prefix, without it."""
+        prefix = _DATA_PREFIX + prefix
+        return [name.removeprefix(prefix) for name in self._archive.namelist() if name.startswith(prefix)]
+
+    def open_data(self, name: str) -> IO[bytes]:
+        """Open an entry from `BackupWriter.add_data`. Raises `CommandError` if there is none."""
+        try:
+            return self._archive.open(_DATA_PREFIX + name)
+        except KeyError:
+            raise bad_input(f"the backup lacks its {name}: use another one", "invalid_backup") from None
+
+    def read_data(self, name: str) -> bytes:
+        """Like `open_data`, but return the content."""
+        with self.open_data(name) as entry:
+            return entry.read()
+
 
 @contextmanager
-def open_backup(
-    out: BinaryIO, machine: Machine, file: Path, api: ApiSettings | None
-) -> Iterator[BackupWriter]:
-    """Start a backup with a machine's settings ``file``, refusals and API files; the block adds the rest."""
+def open_backup(out: BackupOutput, role: MachineRole, file: Path) -> Iterator[BackupWriter]:
+    """Start a backup with a machine's settings ``file``; the block adds the rest, and must not fork."""
     home = file.parent
     manifest = BackupManifest(
-        machine=machine, folder=home, version=collegium.__version__, created_unix_s=int(time.time())
+        machine=role, folder=home, version=collegium.__version__, created_unix_s=int(time.time())
     )
-    with ZipFile(out, "w", ZIP_DEFLATED) as archive:
+    with open_encrypted(out.file, out.recipients) as pipe, ZipFile(pipe, "w", ZIP_DEFLATED) as archive:
         backup = BackupWriter(archive, home)
-        backup.add_bytes(home / f"{machine}.toml", file.read_bytes())
-        backup.add_entries(home, DECISIONS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
-        if api is not None:
-            backup.add_files(*(home / each for each in (api.certificate_file, api.key_file) if each))
+        backup.add_bytes(home / f"{role}.toml", file.read_bytes())
         yield backup
         archive.writestr(_MANIFEST_FILE, manifest.model_dump_json())
+
+
+@contextmanager
+def read_backup(
+    file: Path, identities: Sequence[Identity], role: MachineRole, scratch: Path | None = None
+) -> Iterator[BackupReader]:
+    """Decrypt and check a whole backup, so that a wrong key or a damaged file changes nothing.
+
+    Args:
+        file: The backup.
+        identities: The private keys to try.
+        role: Whose backup it must be.
+        scratch: The folder for the decrypted archive, which has no name there. None keeps it in memory.
+
+    Raises:
+        CommandError: No identity fits, or the file is not an intact backup of this role.
+    """
+    if (file / f"{_MANIFEST_FILE}.age").exists():
+        message = f"{file} is a hub's backup from Collegium 0.2.0: restore it with that version, then upgrade"
+        raise bad_input(message, "incompatible_version")
+    with BytesIO() if scratch is None else tempfile.TemporaryFile(dir=scratch) as decrypted:
+        decrypt(file, decrypted.write, identities)
+        try:
+            backup = BackupReader(ZipFile(decrypted))
+        except (BadZipFile, EOFError, KeyError, RuntimeError, ValueError, zlib.error) as error:
+            raise bad_input(f"{file} is damaged, or is not a backup", "invalid_backup") from error
+        if backup.manifest.machine != role:
+            raise bad_input(f"{file} is the backup of a {backup.manifest.machine}", "invalid_backup")
+        yield backup
 
 
 def read_entries(folder: Path, *names: str) -> Iterator[tuple[str, bytes]]:
@@ -106,70 +212,6 @@ def read_entries(folder: Path, *names: str) -> Iterator[tuple[str, bytes]]:
             yield from read_entries(folder, *(str(Path(name, entry)) for entry in sorted(os.listdir(path))))
         elif os.path.lexists(path) and not path.name.startswith(PARTIAL_PREFIX):
             yield name, _read_regular_file(path)
-
-
-def verify_backup(backup: BinaryIO, machine: Machine) -> BackupManifest:
-    """Check a backup's checksums, paths, kind and version, and return its manifest.
-
-    Raises:
-        CommandError: This installation cannot restore it.
-    """
-    try:
-        with ZipFile(backup) as archive:
-            manifest = BackupManifest.model_validate_json(archive.read(_MANIFEST_FILE))
-            archive.getinfo(f"home/{manifest.machine}.toml")
-            _map_targets(archive, Path())
-            if (damaged := archive.testzip()) is not None:
-                raise ValueError(damaged)
-    except (BadZipFile, EOFError, KeyError, RuntimeError, ValueError, zlib.error) as error:
-        raise bad_input("the file is damaged, or is not a backup", "invalid_backup") from error
-    if manifest.machine != machine:
-        raise bad_input(f"the file is the backup of a {manifest.machine}", "invalid_backup")
-    if parse_series(manifest.version) > parse_series(collegium.__version__):
-        message = f"Collegium {manifest.version} made the backup: install that version or a later one"
-        raise bad_input(message, "incompatible_version")
-    return manifest
-
-
-def extract_backup(backup: BinaryIO, manifest: BackupManifest, home: Path) -> list[str]:
-    """Extract a verified backup, revoke its API tokens, and return what the operator must be told.
-
-    The settings file comes last, so no service can start with half of its files. The caller deletes
-    `RESTORE_MARKER` when the machine is ready.
-
-    Raises:
-        ConflictError: The folder holds files, other than from an interrupted restore of this backup.
-    """
-    marker, settings_file = home / RESTORE_MARKER, home / f"{manifest.machine}.toml"
-    if not (marker.exists() and marker.read_text() == manifest.model_dump_json()):
-        if any(not name.startswith(PARTIAL_PREFIX) for _, _, files in os.walk(home) for name in files):
-            message = f"{home} is not empty, and may be newer than the backup: move it away first"
-            raise ConflictError(message, "not_empty")
-        atomic_write(marker, manifest.model_dump_json().encode())
-    if settings_file.exists():
-        return ["An earlier attempt had extracted all files."]
-    with ZipFile(backup) as archive:
-        targets = _map_targets(archive, home)
-        settings = archive.read(targets.pop(settings_file))
-        kept = [file for file in targets if not file.is_relative_to(home) and file.exists()]
-        for file in targets.keys() - kept:
-            for folder in reversed(file.parents):
-                folder.mkdir(mode=0o700, exist_ok=True)
-            with archive.open(targets[file]) as source, atomic_writer(file, is_private=True) as target:
-                shutil.copyfileobj(source, target)
-    ApiStore(settings_file).reset_tokens("restore a backup")
-    atomic_write(settings_file, settings, is_private=True)
-    return [f"{file} exists, and was not replaced." for file in kept]
-
-
-def _map_targets(archive: ZipFile, home: Path) -> dict[Path, str]:
-    roots, targets = {"home": home, "external": Path("/")}, {}
-    for name in set(archive.namelist()) - {_MANIFEST_FILE}:
-        root, *parts = PurePosixPath(name).parts
-        if not parts or ".." in parts:
-            raise ValueError(name)
-        targets[roots[root].joinpath(*parts)] = name
-    return targets
 
 
 def _read_regular_file(path: Path) -> bytes:

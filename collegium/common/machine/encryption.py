@@ -1,51 +1,40 @@
-"""Encryption of backups in the age format (https://age-encryption.org/v1), and its command-line options.
+"""Encryption of backups in the age format (https://age-encryption.org/v1).
 
 A backup is encrypted to public keys (*recipients*), so making one needs no secret. Restoring it needs one of
 the private keys (*identities*).
 """
 
 import io
+import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import IO, Annotated
+from typing import IO, BinaryIO
 
 import pyrage
-import typer
 from pyrage.x25519 import Identity, Recipient
 
-from collegium.common.cli.output import CommandResult, bad_input
-from collegium.common.system.files import atomic_writer, write_private
+from collegium.common.cli.output import bad_input
+from collegium.common.system.files import write_private
 
-UNENCRYPTED_NOTICE = "is not encrypted: make a new backup, and delete this one"
-_MAGIC = b"age-encryption.org/"
 _CHUNK_BYTES = 1 << 16
 
-RecipientOption = Annotated[
-    list[str] | None,
-    typer.Option(help="Encrypt the backup to this public key (age1…), from `backup-key`. Repeatable."),
-]
-IdentityOption = Annotated[
-    list[Path] | None, typer.Option(help="File with the backup's private key, from `backup-key`. Repeatable.")
-]
 
-
-def create_backup_key(
-    file: Annotated[Path, typer.Argument(help="The new file for the private key.")],
-) -> CommandResult:
-    """Create a key for backups, like `age-keygen`, and print its public part. Keep the file elsewhere."""
+def create_backup_key(file: Path) -> str:
+    """Write a new private key to a new file, like `age-keygen`, and return its public key."""
     if file.exists():
         raise bad_input(f"{file} exists, and backups may depend on it: choose a new file", "bad_file")
     identity = Identity.generate()
     recipient = str(identity.to_public())
     write_private(file, f"# public key: {recipient}\n{identity}", overwrite=False)
-    return CommandResult({"file": str(file), "recipient": recipient}, recipient)
+    return recipient
 
 
 def parse_recipients(keys: Sequence[str] | None) -> list[Recipient]:
     """Parse the values of `--recipient`. Raises `CommandError` if there is none, or one is invalid."""
-    remedy = "give a public key (age1…) from the command `backup-key` or from age-keygen"
+    remedy = "give a public key (age1…) from `backup --new-key` or from age-keygen"
     if not keys:
         raise bad_input(f"backups are encrypted, so --recipient is required: {remedy}", "recipient_required")
     try:
@@ -63,18 +52,29 @@ def read_identities(files: Sequence[Path] | None) -> list[Identity]:
         try:
             identities += [Identity.from_str(line) for line in lines if line and not line.startswith("#")]
         except pyrage.IdentityError:
-            message = f"{file} is not a private key (AGE-SECRET-KEY-1…) from `backup-key` or age-keygen"
+            message = f"{file} is not a private key (AGE-SECRET-KEY-1…) from `backup --new-key` or age-keygen"
             raise bad_input(message, "invalid_identity") from None
     return identities
 
 
-def encrypt(chunks: Iterable[bytes], file: Path, recipients: Sequence[Recipient]) -> None:
-    """Stream data into a new encrypted file, which appears only when it is complete."""
-    with (
-        atomic_writer(file, is_private=True, overwrite=False) as target,
-        _connect(chunks, target.write) as stream,
-    ):
-        pyrage.encrypt_io(stream, stream, recipients)
+@contextmanager
+def open_encrypted(target: BinaryIO, recipients: Sequence[Recipient]) -> Iterator[BinaryIO]:
+    """Yield a pipe whose content a thread encrypts into ``target``. Do not fork during the block."""
+
+    def encrypt() -> None:
+        with source, _connect(read_chunks(source), target.write) as stream:
+            pyrage.encrypt_io(stream, stream, recipients)
+        target.flush()
+
+    reading, writing = os.pipe()
+    with open(reading, "rb") as source, ThreadPoolExecutor(1) as threads:
+        encryption = threads.submit(encrypt)
+        try:
+            with open(writing, "wb") as pipe:
+                yield pipe
+        finally:
+            # If the thread has failed, the block has seen only a broken pipe.
+            encryption.result()
 
 
 def decrypt(file: Path, write: Callable[[bytes], object], identities: Sequence[Identity]) -> None:
@@ -84,7 +84,7 @@ def decrypt(file: Path, write: Callable[[bytes], object], identities: Sequence[I
         CommandError: No identity fits, or the file is damaged.
     """
     if not identities:
-        raise bad_input(f"{file} is encrypted: give its private key with --identity", "identity_required")
+        raise bad_input("backups are encrypted: give the private key with --identity", "identity_required")
     with file.open("rb") as source, _connect(read_chunks(source), write) as stream:
         try:
             pyrage.decrypt_io(stream, stream, identities)
@@ -92,13 +92,7 @@ def decrypt(file: Path, write: Callable[[bytes], object], identities: Sequence[I
             if "No matching keys" in str(error):
                 message = f"{file} was not encrypted to this key, or is damaged: give another --identity"
                 raise bad_input(message, "wrong_identity") from None
-            raise bad_input(f"{file} is damaged: use another backup", "damaged_backup") from None
-
-
-def is_encrypted(file: Path) -> bool:
-    """Return whether a file starts like one in the age format."""
-    with file.open("rb") as opened:
-        return opened.read(len(_MAGIC)) == _MAGIC
+            raise bad_input(f"{file} is damaged, or is not a backup", "damaged_backup") from None
 
 
 def read_chunks(file: IO[bytes]) -> Iterator[bytes]:

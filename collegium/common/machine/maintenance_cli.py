@@ -1,28 +1,30 @@
-"""The ``backup``, ``restore`` and ``upgrade`` commands of a node or a hospital, and options of ``init``."""
+"""The commands ``stop``, ``backup``, ``restore`` and ``upgrade`` of all roles, and options of ``init``."""
 
-import os
-import time
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
+from typing import TYPE_CHECKING, Annotated, Protocol
 
 import typer
 
-from collegium.common.cli.output import CommandGroup, CommandResult, bad_input
+from collegium.common.cli.output import CommandGroup, CommandResult, ErrorTranslator, bad_input, print_status
 from collegium.common.machine import encryption
-from collegium.common.machine.encryption import IdentityOption, RecipientOption
-from collegium.common.machine.errors import ConflictError, translate_errors
+from collegium.common.machine.errors import translate_errors
 from collegium.common.machine.token_cli import ConfigOption
 
 if TYPE_CHECKING:
-    from collegium.common.system.settings_file import Machine
+    from pyrage.x25519 import Identity
 
-FolderOption = Annotated[
-    Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
+    from collegium.common.machine.backup_archive import BackupRequest
+    from collegium.common.system.settings_file import MachineRole
+
+_USER_HELP = "The service's system user (as root), if not the default."
+_OutOption = Annotated[
+    Path | None, typer.Option(help="The backup file to create: a ZIP archive, encrypted with age.")
 ]
-UserOption = Annotated[
-    str | None, typer.Option(help="The service's system user (as root), if not the default.")
+_RecipientOption = Annotated[
+    list[str] | None, typer.Option(help="Encrypt the backup to this public key (age1…). Repeatable.")
 ]
 
 
@@ -38,142 +40,131 @@ class InitOptions:
         int | None,
         typer.Option(min=0, help="Loopback port of the REST API; 0 for none. Default: 8110, at a node 8111."),
     ] = None
-    folder: FolderOption = None
-    user: UserOption = None
+    folder: Annotated[
+        Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
+    ] = None
+    user: Annotated[str | None, typer.Option(help=_USER_HELP)] = None
     start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False
 
 
-class _Maintenance(Protocol):
-    """The interface of a machine's `maintenance` module."""
+class RoleMaintenance(Protocol):
+    """What the commands need from a role. Lines that a method returns or yields are for the operator."""
 
-    RESTORE_NOTICE: str
+    @property
+    def units(self) -> Sequence[str]:
+        """The names of all systemd units that the role can have."""
 
-    def back_up(self, file: Path, out: BinaryIO) -> list[str]: ...
+    def find_settings(self, given: Path | None) -> Path:
+        """Return the path of the settings, given the value of ``--config``."""
 
-    def finish_restore(self, file: Path, old_folder: Path, /) -> None: ...
+    def back_up(self, file: Path, request: "BackupRequest") -> list[str]:
+        """Back up the machine with the settings ``file``, which may be running."""
 
-    def upgrade(self, file: Path) -> dict[str, str]: ...
+    def restore(
+        self,
+        backup_file: Path,
+        identities: Sequence["Identity"],
+        config: Path | None,
+        user: str | None,
+        may_replace: bool,
+    ) -> Iterable[str]:
+        """Restore a backup, given the values of the command's options."""
+
+    def upgrade(self, file: Path, request: "BackupRequest | None") -> Iterable[str]:
+        """Adapt the machine with the settings ``file`` to the installed version, after any backup."""
 
 
-def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
-    """Build the ``backup``, ``restore`` and ``upgrade`` commands of a node or a hospital.
+def build_maintenance_app(
+    role: "MachineRole", module: str, translate: ErrorTranslator = translate_errors
+) -> typer.Typer:
+    """Build a role's commands ``stop``, ``backup``, ``restore`` and ``upgrade``.
 
     Args:
-        machine: The kind of machine.
-        module: The name of its maintenance module, which is imported only when a command runs.
+        role: Whose commands they are.
+        module: The module whose ``MAINTENANCE`` is a `RoleMaintenance`. Imported only when a command runs.
+        translate: Re-raises the role's expected errors as `CommandError`.
     """
-    app = CommandGroup(translate_errors)
+    app = CommandGroup(translate)
 
-    def load() -> _Maintenance:
-        return import_module(module)
+    def load() -> RoleMaintenance:
+        maintenance: RoleMaintenance = import_module(module).MAINTENANCE
+        return maintenance
 
-    app.result_command("backup-key")(encryption.create_backup_key)
+    @app.result_command("stop")
+    def stop(config: ConfigOption = None) -> CommandResult:
+        """Stop the services, whether systemd or `start` runs them, and wait until they have ended."""
+        from collegium.common.machine.services import stop_services
+
+        stop_services(role, load().find_settings(config), load().units)
+        return CommandResult({"is_running": False}, f"The {role} is stopped.")
 
     @app.result_command("backup")
     def backup(
-        out: Annotated[Path, typer.Option(help="The file to create: a ZIP archive, encrypted with age.")],
-        recipient: RecipientOption = None,
+        out: _OutOption = None,
+        recipient: _RecipientOption = None,
+        new_key: Annotated[
+            Path | None,
+            typer.Option(help="Only create a key for backups in this new file, and print its public part."),
+        ] = None,
         config: ConfigOption = None,
     ) -> CommandResult:
-        """Back up the settings, keys and logs that a new machine would need. The service may keep running."""
-        from collegium.common.system.privileges import create_folders
-        from collegium.common.system.settings_file import find_settings
-
-        file, recipients = find_settings(machine, config), encryption.parse_recipients(recipient)
-        if out.exists():
-            raise bad_input(f"{out} exists: choose a new file")
-        create_folders(out.absolute().parent)
-        with _open_memory_file() as archive:
-            notices = load().back_up(file, archive)
-            archive.seek(0)
-            encryption.encrypt(encryption.read_chunks(archive), out, recipients)
+        """Back up the settings, keys and state that a new machine would need. Services may keep running."""
+        if new_key is not None and not (out or recipient):
+            public_key = encryption.create_backup_key(new_key)
+            return CommandResult({"file": str(new_key), "recipient": public_key}, public_key)
+        if new_key is not None or (request := _parse_request(out, recipient)) is None:
+            raise bad_input("give either --out and --recipient, or --new-key", "bad_usage")
+        notices = load().back_up(load().find_settings(config), request)
         lines = [f"The backup is {out}. Only a recipient's private key can restore it.", *notices]
         return CommandResult({"file": str(out), "notices": notices}, "\n".join(lines))
 
     @app.result_command("restore")
     def restore(
         file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
-        identity: IdentityOption = None,
-        folder: FolderOption = None,
-        user: UserOption = None,
+        identity: Annotated[
+            list[Path] | None, typer.Option(help="File with the backup's private key. Repeatable.")
+        ] = None,
+        user: Annotated[str | None, typer.Option(help=_USER_HELP, hidden=role == "hub")] = None,
+        replace: Annotated[
+            bool,
+            typer.Option("--replace", help="Overwrite a database that is not empty.", hidden=role != "hub"),
+        ] = False,
+        config: ConfigOption = None,
     ) -> CommandResult:
-        """Set up a new machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
-        from collegium.common.system.privileges import resolve_folder
-        from collegium.common.system.settings_file import default_folder
-
-        home, notices = resolve_folder(folder or default_folder(machine)), []
-        with _open_memory_file() as archive:
-            if encryption.is_encrypted(file):
-                encryption.decrypt(file, archive.write, encryption.read_identities(identity))
-            else:
-                archive.write(file.read_bytes())
-                notices.append(f"{file} {encryption.UNENCRYPTED_NOTICE}.")
-            notices += _restore(machine, load(), archive, home, user)
-        return CommandResult({"folder": str(home), "notices": notices}, "\n".join(notices))
+        """Set up a machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
+        identities = encryption.read_identities(identity)
+        notices = _report(load().restore(file.absolute(), identities, config, user, replace))
+        return CommandResult({"notices": notices}, f"The {role} is restored.")
 
     @app.result_command("upgrade")
-    def upgrade(config: ConfigOption = None) -> CommandResult:
-        """After installing a new version: migrate the settings, and regenerate the service files."""
-        import collegium
-        from collegium.common.system.settings_file import find_settings
+    def upgrade(
+        out: _OutOption = None, recipient: _RecipientOption = None, config: ConfigOption = None
+    ) -> CommandResult:
+        """After installing a new version: migrate the settings and the state, and regenerate service files.
 
-        _upgrade_settings(machine, file := find_settings(machine, config))
-        notices = _upgrade(machine, load(), file)
-        lines = [f"The {machine} is ready to start with Collegium {collegium.__version__}.", *notices]
-        return CommandResult({"version": collegium.__version__, "notices": notices}, "\n".join(lines))
+        With --out it makes a backup first. A hub does not migrate its database without one.
+        """
+        import collegium
+
+        notices = _report(load().upgrade(load().find_settings(config), _parse_request(out, recipient)))
+        text = f"The {role} is ready to start with Collegium {collegium.__version__}."
+        return CommandResult({"version": collegium.__version__, "notices": notices}, text)
 
     return app
 
 
-def _open_memory_file() -> BinaryIO:
-    """Open a file that has no place on disk. Unbuffered, because a forked process shares its position."""
-    return open(os.memfd_create("backup"), "w+b", buffering=0)
+def _parse_request(out: Path | None, public_keys: Sequence[str] | None) -> "BackupRequest | None":
+    from collegium.common.machine.backup_archive import BackupRequest
+
+    if out is None and public_keys:
+        raise bad_input("--recipient needs --out, the backup file to create", "bad_usage")
+    return None if out is None else BackupRequest(out.absolute(), encryption.parse_recipients(public_keys))
 
 
-def _upgrade_settings(machine: "Machine", file: Path) -> None:
-    from collegium.common.machine.commands import run_as_owner
-    from collegium.common.system.privileges import resolve_folder
-    from collegium.common.system.settings_file import upgrade_settings
-    from contracts.versions import HOSPITAL_SETTINGS, NODE_SETTINGS
-
-    home, file_format = resolve_folder(file.parent), NODE_SETTINGS if machine == "node" else HOSPITAL_SETTINGS
-    run_as_owner(home, type(None), lambda: upgrade_settings(home / file.name, file_format))
-
-
-def _upgrade(machine: "Machine", steps: _Maintenance, file: Path) -> list[str]:
-    from collegium.common.machine.units import install_units
-    from collegium.common.system.privileges import resolve_folder
-    from collegium.common.system.settings_file import default_folder
-
-    home = resolve_folder(file.parent)
-    units = steps.upgrade(home / file.name)
-    is_system_install = os.geteuid() == 0 and home == default_folder(machine).resolve()
-    return install_units(units, home, is_system_install=is_system_install)
-
-
-def _restore(
-    machine: "Machine", steps: _Maintenance, backup: BinaryIO, home: Path, user: str | None
-) -> list[str]:
-    from collegium.common.machine.backup_archive import RESTORE_MARKER, extract_backup, verify_backup
-    from collegium.common.machine.commands import make_folder, owner_name, run_as_owner
-    from collegium.common.system.api_settings import API_FOLDER, FIRST_TOKEN_FILE
-
-    manifest, file = verify_backup(backup, machine), home / f"{machine}.toml"
-    # The old machine's service user chose the backup's paths and settings, so root must not act on them.
-    user = user or (f"collegium-{machine}" if os.geteuid() == 0 else None)
-    make_folder(home, user)
-    if user not in (None, owner_name(home)):
-        raise ConflictError(
-            f"{home} is not empty, and belongs to {owner_name(home)}: move it away", "not_empty"
-        )
-    notices = run_as_owner(home, list[str], lambda: extract_backup(backup, manifest, home))
-    _upgrade_settings(machine, file)
-    steps.finish_restore(file, manifest.folder)
-    notices += _upgrade(machine, steps, file)
-    run_as_owner(home, type(None), (home / RESTORE_MARKER).unlink)
-    return [
-        f"{home} has the state of {time.strftime('%F %R UTC', time.gmtime(manifest.created_unix_s))}.",
-        steps.RESTORE_NOTICE,
-        f"All API tokens are revoked. A new one is in {home / API_FOLDER / FIRST_TOKEN_FILE}.",
-        *notices,
-    ]
+def _report(notices: Iterable[str]) -> list[str]:
+    """Print each line when it arrives, because a later step may fail."""
+    lines = []
+    for line in notices:
+        print_status(line)
+        lines.append(line)
+    return lines

@@ -25,6 +25,7 @@ import ctypes
 import json
 import math
 import os
+import select
 import shutil
 import signal
 import subprocess
@@ -40,6 +41,7 @@ MARK_VARIABLE = "COLLEGIUM_PROCESS_TREES"
 
 _PROC = Path("/proc")
 _PR_SET_PDEATHSIG = 1
+_PR_SET_NAME = 15
 _SYS_PIDFD_SEND_SIGNAL = 424
 _SYS_PIDFD_OPEN = 434
 _POLL_SECONDS = 0.02
@@ -173,6 +175,43 @@ def kill_group(leader: subprocess.Popen[bytes]) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(leader.pid, signal.SIGKILL)
     leader.wait()
+
+
+def set_process_name(name: str) -> None:
+    """Set the name that ``top`` shows, of at most 15 bytes. Forks inherit it, and ``exec`` resets it."""
+    ctypes.CDLL(None).prctl(_PR_SET_NAME, name.encode(), 0, 0, 0)
+
+
+def terminate_by_name(name: str, timeout_s: float) -> list[int]:
+    """Send SIGTERM to the processes with a name from ``set_process_name``, and wait for them to exit.
+
+    Returns:
+        The pids of those that are still running, or that this process may not signal.
+    """
+    remaining, signalled, deadline_s = [], {}, time.monotonic() + timeout_s
+    with contextlib.ExitStack() as handles:
+        for pid in [int(e.name) for e in _PROC.iterdir() if e.name.isdigit() and _has_name(e.name, name)]:
+            try:
+                handles.callback(os.close, handle := _syscall(_SYS_PIDFD_OPEN, pid, 0))
+                # Check again while holding the pidfd: the pid may have been reused.
+                if _has_name(str(pid), name):
+                    _syscall(_SYS_PIDFD_SEND_SIGNAL, handle, signal.SIGTERM, 0, 0)
+                    signalled[pid] = handle
+            except PermissionError:
+                remaining.append(pid)
+            except ProcessLookupError:
+                pass
+        for pid, handle in signalled.items():
+            if not select.select([handle], [], [], max(0.0, deadline_s - time.monotonic()))[0]:
+                remaining.append(pid)
+    return remaining
+
+
+def _has_name(pid: str, name: str) -> bool:
+    try:
+        return (_PROC / pid / "comm").read_bytes() == f"{name}\n".encode()
+    except OSError:  # it has exited
+        return False
 
 
 def kill_tree(identity: str, grace_seconds: float, exclude: Sequence[int]) -> None:

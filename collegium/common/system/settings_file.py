@@ -31,6 +31,7 @@ from contracts.versions import HUB_SETTINGS, SCHEMA_KEY, Format, FormatError
 
 CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
 Machine = Literal["node", "hospital"]
+MachineRole = Literal["hub", "node", "hospital"]
 
 MIGRATIONS: dict[Format, Callable[[tomlkit.TOMLDocument], None]] = {
     replace(HUB_SETTINGS, version=2): lambda document: document.pop("webhook_key_file", None),

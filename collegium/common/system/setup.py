@@ -49,9 +49,14 @@ def run_system_command(error_prefix: str, *command: str, user: Account | None = 
         raise SystemSetupError(f"{error_prefix}: {result.stderr.strip()}")
 
 
+def has_systemd() -> bool:
+    """Return whether systemd manages this machine's services."""
+    return Path("/run/systemd/system").is_dir()
+
+
 def require_systemd(*, is_system_install: bool) -> None:
     """Raise `SystemSetupError` unless ``init --start`` will be able to start the units that it writes."""
-    if not (is_system_install and Path("/run/systemd/system").is_dir()):
+    if not (is_system_install and has_systemd()):
         raise SystemSetupError("--start needs root, systemd and the default folder: omit it, and use `start`")
 
 

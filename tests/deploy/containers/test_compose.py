@@ -6,6 +6,8 @@ import re
 import shutil
 import socket
 from dataclasses import dataclass
+from io import BytesIO
+from zipfile import ZipFile
 
 import pyrage
 import pytest
@@ -205,9 +207,8 @@ def test_a_backup_is_made_and_an_upgrade_loses_nothing(hub: Hub, at_hub: Shell) 
     path = f"/v1/artifacts/{sha256_digest(b'an adapter')}"
     assert hub.request("PUT", path, content=b"an adapter").is_success
     at_hub.run(f"RECIPIENT={RECIPIENT}\n{PAGE['hub backup']}")
-    manifest = hub.folder / "backups" / "monday" / "backup.json.age"
-    saved = json.loads(pyrage.decrypt(manifest.read_bytes(), [IDENTITY]))
-    assert sha256_digest(b"an adapter") in saved["artifacts"]
+    saved = pyrage.decrypt((hub.folder / "backups" / "monday.zip.age").read_bytes(), [IDENTITY])
+    assert f"data/artifacts/{sha256_digest(b'an adapter')}" in ZipFile(BytesIO(saved)).namelist()
     at_hub.run(PAGE["hub upgrade"])
     hub.wait_until_ready()
     assert hub.request("GET", path).content == b"an adapter"

@@ -52,7 +52,7 @@ def back_up(home: Path, exit_code: int = 0) -> Path:
 
 
 def restore(file: Path, exit_code: int = 0) -> Path:
-    options = ("--folder", home := file.with_name("new"), "--identity", write_identity(file.parent))
+    options = ("--config", home := file.with_name("new"), "--identity", write_identity(file.parent))
     run(file.stem, "restore", file, *options, *AS_SELF, exit_code=exit_code)
     return home
 
@@ -127,15 +127,17 @@ def test_backup_holds_no_record(hospital: Path) -> None:
 
 def test_each_recipient_and_nobody_else_can_restore(hospital: Path, tmp_path: Path) -> None:
     keys = [tmp_path / f"{number}.key" for number in range(3)]
-    public = [f"--recipient={run('hospital', 'backup-key', key)['data']['recipient']}" for key in keys]
-    run("hospital", "backup-key", keys[0], exit_code=2)
+    public = [
+        f"--recipient={run('hospital', 'backup', '--new-key', key)['data']['recipient']}" for key in keys
+    ]
+    run("hospital", "backup", "--new-key", keys[0], exit_code=2)
     backup = ("hospital", "backup", "--config", hospital, "--out", file := tmp_path / "backup")
     assert run(*backup, exit_code=2)["error"]["code"] == "recipient_required"
     refusal = run(*backup, "--recipient", IDENTITY, exit_code=2)["error"]
     assert (refusal["code"], str(IDENTITY) in str(refusal)) == ("invalid_recipient", False)
     run(*backup, *public[:2])
     assert b"hospital.toml" not in file.read_bytes()
-    command = ("hospital", "restore", file, "--folder", new := tmp_path / "new", *AS_SELF)
+    command = ("hospital", "restore", file, "--config", new := tmp_path / "new", *AS_SELF)
     for options, code in (
         ((), "identity_required"),
         (("--identity", keys[2]), "wrong_identity"),
@@ -145,15 +147,48 @@ def test_each_recipient_and_nobody_else_can_restore(hospital: Path, tmp_path: Pa
     run(*command, "--identity", keys[1])
 
 
-def test_an_unencrypted_backup_of_an_earlier_version_is_restored(hospital: Path) -> None:
+def test_an_unencrypted_backup_is_refused(hospital: Path) -> None:
     file = back_up(hospital)
     file.write_bytes(decrypt(file).getvalue())
+    assert not restore(file, exit_code=2).exists()
+
+
+def test_a_restore_never_replaces_a_hospitals_state(hospital: Path, tmp_path: Path) -> None:
+    command = ("hospital", "restore", back_up(hospital), "--identity", write_identity(tmp_path), *AS_SELF)
+    assert run(*command, "--config", hospital / "hospital.toml", exit_code=3)["error"]["code"] == "not_empty"
+    run(*command, "--config", hospital, "--replace", exit_code=2)
+
+
+def test_backup_and_restore_work_in_the_owners_process(
+    hospital: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("collegium.common.machine.commands.find_owner", lambda _: True)
+    monkeypatch.setattr("collegium.common.machine.maintenance.owner_name", lambda _: "root")
+    monkeypatch.setattr("collegium.common.machine.units.owner_name", lambda _: "root")
+    file = back_up(hospital)
     assert (restore(file) / "hospital.toml").exists()
+    restore(file, exit_code=3)
+
+
+def test_upgrade_makes_a_backup_on_request(hospital: Path) -> None:
+    file = hospital.with_suffix(".age")
+    run("hospital", "upgrade", "--config", hospital, "--out", file, "--recipient", RECIPIENT)
+    assert (restore(file) / "hospital.toml").exists()
+
+
+@pytest.mark.parametrize("size", [1, 1 << 20])
+def test_a_full_disk_fails_the_encryption(size: int) -> None:
+    with (
+        open("/dev/full", "wb", buffering=0) as full,
+        pytest.raises(OSError, match="space"),
+        encryption.open_encrypted(full, [IDENTITY.to_public()]) as pipe,
+    ):
+        pipe.write(bytes(size))
 
 
 def test_a_failure_of_the_last_write_is_not_ignored(tmp_path: Path) -> None:
     """Pyrage itself ignores it."""
-    encryption.encrypt([b"short"], file := tmp_path / "file", [IDENTITY.to_public()])
+    (file := tmp_path / "file").write_bytes(pyrage.encrypt(b"short", [IDENTITY.to_public()]))
     with open("/dev/full", "wb", buffering=0) as full, pytest.raises(OSError, match="space"):
         encryption.decrypt(file, full.write, [IDENTITY])
 
@@ -196,7 +231,7 @@ def test_unusable_backup_is_refused_before_anything_is_written(hospital: Path, d
     assert not restore(file, exit_code=2).exists()
 
 
-@pytest.mark.parametrize("step", ["api.store.ApiStore.reset_tokens", "units.install_units"])
+@pytest.mark.parametrize("step", ["api.store.ApiStore.reset_tokens", "maintenance.install_units"])
 def test_interrupted_restore_can_be_repeated(hospital: Path, step: str) -> None:
     def fail(*_: object, **__: object) -> None:
         raise OSError

@@ -50,7 +50,6 @@ from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, build_settings
-from tests.support.backup_keys import IDENTITY
 from tier_global.cli import start
 from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
@@ -340,7 +339,7 @@ def test_backup_contains_only_files_the_hub_user_can_read(root_folder: Path) -> 
         database_url=f"sqlite:///{root_folder}/users/hub.sqlite3",
     )
     with pytest.raises(PermissionError):
-        backup.back_up_keys(settings, config, root_folder / "keys", [IDENTITY.to_public()])
+        backup._read_keys(settings, config)
     link(make(root_folder / "users" / digest[2:4], USER) / digest[2:], root_folder / "secret")
     with pytest.raises(PermissionError):
         list(backup._read_as(find_service_user(settings), open_artifacts(settings), digest))
@@ -379,7 +378,12 @@ def test_root_does_not_send_a_secret_file_as_a_token(
 def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> None:
     theirs = str(link(root_folder / "users/link", root_folder / "secret"))
     job = ["node", "policy", "--network", os.devnull, "--out", theirs]
-    for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
+    for command in (
+        ["hub", "restore", theirs],
+        ["hub", "stop", "--config", theirs],
+        ["node", "login", "--out", theirs],
+        job,
+    ):
         result = CliRunner().invoke(app, command)
         assert (result.exit_code, "runuser -u nobody" in result.stderr) == (2, True)
 
@@ -434,6 +438,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
 
     assert set(exempt("", get_command(app))) == {
         " profile",  # checked by `apply_profile`
+        "hub config",  # checked by `HubMaintenance`
         *(f"node {name}" for name in ("config", "folder", "spec", "new_key_file", "kit")),
         *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "path")),
         *("hospital file", "hospital old_state", "hub scratch"),
