@@ -108,7 +108,7 @@ class Settings(BaseSettings):
     notify: NotifyUrls = ()
     """Apprise URLs that are told about pending decisions and stuck tasks. JSON if set in the environment."""
     notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
-    """Minutes for which a task's obstacle must last before it is reported."""
+    """Minutes for which a task's wait must last before it is reported."""
     audit_epoch_minutes: Annotated[int, Field(ge=1, le=10_080)] = 60
     """Interval at which new audit log rows are anchored on chain."""
     audit_epoch_rows: Annotated[int, Field(ge=1, le=1 << 20)] = 4096

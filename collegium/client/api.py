@@ -16,12 +16,13 @@ from contracts.api.drafts import TaskTemplateResponse
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
 from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
 from contracts.api.ledger import FaultResponse, PointsResponse
+from contracts.api.lifecycle import TaskStatus
 from contracts.api.models import ModelResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.api.status import EgressSummary, NetworkStatus
-from contracts.api.tasks import ImprovementResponse, LifecycleResponse, TaskResponse
+from contracts.api.tasks import ImprovementResponse, TaskResponse
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
@@ -188,9 +189,9 @@ class Client(Session):
         """Return the task with this number."""
         return parse_response(TaskResponse, self.get(f"/v1/tasks/{task}"))
 
-    def lifecycle(self, task: int) -> LifecycleResponse:
+    def lifecycle(self, task: int) -> TaskStatus:
         """Return what a task waits for, and each network's and hospital's part in it."""
-        return parse_response(LifecycleResponse, self.get(f"/v1/tasks/{task}/lifecycle"))
+        return parse_response(TaskStatus, self.get(f"/v1/tasks/{task}/lifecycle"))
 
     # Rounds
 

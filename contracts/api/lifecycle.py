@@ -1,15 +1,16 @@
-"""A task's life cycle, as a hospital's API, its node's API and the hub all show it.
+"""A task's life cycle: the `TaskStatus` that every party shows, and the reports from which it follows.
 
 A hospital reports its `Participation` to its node, which reports a `NetworkTask` to the hub. The rounds and
 the task's end are facts of the chain, which every party adds with `derive_state`. Reports hold only codes,
 names and times, and permit nothing. They only decide whether others wait for their sender.
 """
 
-from typing import Annotated, Literal
+from collections.abc import Sequence
+from typing import Annotated, Literal, Self, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from contracts.api.base import Name, NonNegativeInt, StrictInteger
+from contracts.api.base import AddressText, Name, NonNegativeInt, ResponseModel, StrictInteger
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 
@@ -25,6 +26,7 @@ Decision = Literal["offered", "approved", "refused", "ready"]
 """The states that a hospital reports. `ready` is `approved` with nothing left to do."""
 TaskState = Literal[Decision, "in_round", "finished"]
 Party = Literal["hospital", "network", "hub", "chain", "council"]
+WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 WaitCause = Literal[
     "decision",
     "approval_expired",
@@ -52,10 +54,48 @@ WaitCause = Literal[
     "undelivered",
     "working",
 ]
+"""The causes that parties report to each other, and that reach every hospital."""
+AbsenceCause = Literal[
+    "not_connected",
+    "no_reply",
+    "node_failed",
+    "inner_failed",
+    "hospitals_unavailable",
+    "too_late",
+    "policy_refused",
+    "not_approved",
+    "chain_unavailable",
+    "hub_unavailable",
+    "wrong_key",
+    "signer_unavailable",
+    "incompatible_version",
+    "aggregate_mismatch",
+    "reply_rejected",
+    "refused",
+]
+"""Why a network misses a phase of a round. If its node says so, this is its error code, without details."""
+ABSENCE_CAUSES: tuple[AbsenceCause, ...] = get_args(AbsenceCause)
+LocalCause = Literal[
+    "signatures",
+    "enrolment",
+    "fine",
+    "withdrawal",
+    "too_few_approvals",
+    "forged",
+    "no_blocks",
+    "endpoint_failed",
+    "audit_failed",
+    "maintenance",
+    "coordinator_failed",
+    "silent",
+    "certificate_expiring",
+    "unknown",
+]
+"""The causes that the hub or a node finds itself, and shows only to its own users."""
 EXPECTED_CAUSES: tuple[WaitCause, ...] = ("working", "scheduled")
-"""The causes that are no obstacle, however long they last."""
+"""The causes that nobody has to resolve, however long they last."""
 
-_CAUSES: dict[WaitCause, str] = {
+_CAUSES: dict[WaitCause | AbsenceCause | LocalCause, str] = {
     "decision": "has not decided yet",
     "approval_expired": "must renew its approval",
     "plugin_not_approved": "has not approved the task's plugin",
@@ -81,6 +121,33 @@ _CAUSES: dict[WaitCause, str] = {
     "not_connected": "cannot be reached",
     "undelivered": "has not received the final model",
     "working": "is working",
+    "no_reply": "has not replied",
+    "node_failed": "had a failure of its node",
+    "inner_failed": "had a failure of the job at its server or hospitals",
+    "hospitals_unavailable": "had no running server, or too few hospitals that could work",
+    "too_late": "had hospitals that were not done in time",
+    "not_approved": "has not approved the task, or has revoked its approval",
+    "chain_unavailable": "cannot read the chain",
+    "hub_unavailable": "could not download the round's artifacts from the hub, or upload its own",
+    "wrong_key": "signs with another key than the chain knows",
+    "signer_unavailable": "gets no response from the process that holds its signing key",
+    "incompatible_version": "runs a version that is incompatible with the hub's",
+    "aggregate_mismatch": "reports that the model of an earlier round is forged",
+    "reply_rejected": "sent a reply that breaks a rule of the protocol",
+    "signatures": "has not signed a governance action",
+    "enrolment": "has not decided on a network's enrolment",
+    "fine": "has not responded to a fine",
+    "withdrawal": "has not recorded the remedy for a withdrawal of consent",
+    "too_few_approvals": "has a task that too few networks have approved",
+    "forged": "has not voided a forged round",
+    "no_blocks": "has sent the hub no new blocks",
+    "endpoint_failed": "has an unhealthy RPC endpoint",
+    "audit_failed": "has an audit log that failed its integrity check",
+    "maintenance": "needs maintenance",
+    "coordinator_failed": "has a round coordinator that has stopped",
+    "silent": "has stopped reporting",
+    "certificate_expiring": "has a certificate that expires soon",
+    "unknown": "sent nothing, for an unknown reason",
 }
 
 
@@ -104,12 +171,39 @@ class Wait(LifecycleModel):
         return f"{who} {_CAUSES[self.cause]}"
 
     def is_stuck(self, now_unix_s: float, after_s: float) -> bool:
-        """Return whether this is an obstacle that has lasted for at least `after_s`."""
+        """Return whether somebody has to resolve this, and it has lasted for at least `after_s`."""
         return self.cause not in EXPECTED_CAUSES and now_unix_s >= self.since_unix_s + after_s
 
 
+class DetailedWait(Wait):
+    """A wait with the place where it applies. Unlike a plain one, it is never passed on to another party.
+
+    `node` is the network that it concerns. `subject` is a governance action's digest, an enrolling network's
+    name, or what needs maintenance. `number` is the id of an enrolment or a withdrawal, the missing seats or
+    signatures, or the audit log's row. `detail` is an action's kind, or an English message. `since_unix_s` is
+    0 if the start is unknown, and `until_unix_s` is the deadline.
+    """
+
+    cause: WaitCause | AbsenceCause | LocalCause  # type: ignore[assignment]
+    since_unix_s: UnixSeconds = 0
+    until_unix_s: int | None = None
+    task: int | None = None
+    round: int | None = None
+    phase: WorkingPhase | None = None
+    node: str | None = None
+    subject: str | None = None
+    number: int | None = None
+    detail: str | None = None
+
+
+class WaitList(ResponseModel):
+    """A list of waits."""
+
+    items: tuple[DetailedWait, ...]
+
+
 class Participation(LifecycleModel):
-    """A hospital's part in a task since `since_unix_s`. `obstacle` is why it cannot work on the task now."""
+    """A hospital's part in a task since `since_unix_s`. `obstacle` is the cause of its own wait."""
 
     decision: Decision
     obstacle: WaitCause | None = None
@@ -198,11 +292,77 @@ class NetworkReports(LifecycleModel):
     reports: HospitalReports | None
 
 
+class TaskPart(ResponseModel):
+    """A network's or a hospital's part in a task. `since_unix_s` is null if the time is unknown.
+
+    A network is `approved` once its operator has approved, and `ready` once its node has signed. A revoked
+    approval counts as `refused`. Its `parts` are its hospitals, and its `waits` those within it. A hospital's
+    `waits` say why it cannot work now, even if the task goes on without it.
+
+    The hub shows a network's `parts`, its `waits` and the `reason` for its refusal only to admins, auditors
+    and its own operators. For others, `parts` is null.
+    """
+
+    name: str | None
+    node: AddressText | None = None
+    state: TaskState
+    since_unix_s: int | None
+    reason: str | None = None
+    waits: tuple[Wait, ...] = ()
+    parts: tuple["TaskPart", ...] | None = ()
+
+    @classmethod
+    def from_participation(cls, name: str, own: Participation, *, is_in_round: bool, is_over: bool) -> Self:
+        """Describe a hospital's part from its report. The flags are those of `derive_state`."""
+        waits = []
+        if own.obstacle is not None:
+            waits.append(Wait(party="hospital", name=name, cause=own.obstacle, since_unix_s=own.since_unix_s))
+        state = derive_state(own.decision, is_in_round=is_in_round, is_over=is_over)
+        return cls(name=name, state=state, since_unix_s=own.since_unix_s, waits=waits)
+
+
+class TaskStatus(ResponseModel):
+    """A task's state at one party, and for whom it waits.
+
+    `party` and `party_name` say whose view this is. A template `is_feasibility`: it asks only for counts,
+    and has no number in `task`. `round` is the latest one, while the state is `in_round`. `parts` are the
+    networks at the hub, the hospitals at a node, and the hospital itself at a hospital. Only a hospital
+    knows `delivered_unix_s`, when the final model arrived.
+
+    At the hub, `waits` names no hospital, and is empty only if the task is over.
+    """
+
+    party: Party
+    party_name: str | None = None
+    task: int | None
+    name: str | None
+    spec_digest: Digest
+    is_feasibility: bool = False
+    state: TaskState
+    round: int | None
+    delivered_unix_s: float | None = None
+    waits: tuple[Wait, ...]
+    parts: tuple[TaskPart, ...] = ()
+
+    def select_notified_waits(self) -> Sequence[Wait]:
+        """Return the waits that this party's notifications and metrics cover."""
+        return () if self.state == "refused" else self.waits
+
+    def describe(self) -> str:
+        """Return the task's state, its parts and its waits as lines for a terminal."""
+        title = f"template {self.spec_digest}" if self.task is None else f"task {self.task}"
+        lines = [f"{title} ({self.name or 'no name yet'}): {format_state(self.state, self.round)}"]
+        for part in self.parts:
+            own = part.waits if part.node is None else ()
+            lines.append(f"{part.name or part.node}: {format_state(part.state, self.round, own)}")
+        return "\n  ".join([*lines, *map(format_wait, self.waits)])
+
+
 def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> TaskState:
-    """Return a task's state at a hospital.
+    """Return a task's state at a party.
 
     Args:
-        decision: What the hospital reported.
+        decision: What the party reported.
         is_in_round: Whether its network has signed, and the task has had its first round.
         is_over: Whether the task has ended. A refusal stays visible.
     """
@@ -213,10 +373,15 @@ def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> Tas
     return "in_round" if decision == "ready" and is_in_round else decision
 
 
-def format_state(state: TaskState, round_number: int | None, obstacle: WaitCause | None = None) -> str:
-    """Return a state for a terminal, such as "in round 3" or "approved, has paused the work"."""
-    text = f"in round {round_number}" if state == "in_round" else state
-    return text if obstacle is None or obstacle == "decision" else f"{text}, {_CAUSES[obstacle]}"
+def parse_absence_cause(code: str) -> AbsenceCause:
+    """Return the cause that a node's error code stands for. An unknown code counts as `refused`."""
+    return next((each for each in ABSENCE_CAUSES if each == code), "refused")
+
+
+def format_state(state: TaskState, round_number: int | None, own: Sequence[Wait] = ()) -> str:
+    """Return a state and a party's own waits for a terminal, such as "approved, has paused the work"."""
+    text = f"in round {round_number}" if state == "in_round" and round_number else state
+    return ", ".join([text, *(_CAUSES[each.cause] for each in own if each.cause != "decision")])
 
 
 def format_wait(wait: Wait) -> str:

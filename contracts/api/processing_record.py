@@ -4,7 +4,7 @@ from typing import Literal
 
 from contracts.api.base import ResponseModel
 from contracts.api.models import NetworkResponse
-from contracts.api.tasks import TaskStatus
+from contracts.api.tasks import ChainStatus
 
 TransferKind = Literal["adapter", "report", "vote", "attestation"]
 Recipient = Literal["hub", "token_holders", "chain_readers"]
@@ -74,7 +74,7 @@ class ProcessingRecordResponse(ResponseModel):
 
     task: int
     task_name: str | None
-    status: TaskStatus
+    status: ChainStatus
     spec_digest: str
     created_unix_s: int
     ended_unix_s: int | None

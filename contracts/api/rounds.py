@@ -1,4 +1,4 @@
-"""Schemas for a round, the messages that nodes submitted in it, their absences, and comments."""
+"""Schemas for a round, the messages that nodes submitted in it, and comments."""
 
 from typing import Annotated, Literal
 
@@ -7,7 +7,6 @@ from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema
 from contracts.api.base import AddressText, ResponseModel
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.digests import Digest
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 
 StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
@@ -21,7 +20,6 @@ PhaseByLabel = Annotated[
 ]
 CommentKind = Literal["declined", "explained", "upheld"]
 """A network declines a task or explains its fault, or an admin upholds a fault. None is binding."""
-WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 
 
 class ProposalResponse(ResponseModel):
@@ -159,24 +157,3 @@ class CommentResponse(ResponseModel):
     text: str
     author: str
     created_unix_s: int
-
-
-class AbsenceResponse(ResponseModel):
-    """A node that missed a phase, or that currently cannot complete it.
-
-    `explanation` and `advice` are human-readable. `reason` and `since_unix_s` are null if the round
-    coordinator reported no cause.
-    """
-
-    node: str
-    phase: WorkingPhase
-    reason: AbsenceReason | None
-    since_unix_s: int | None
-    explanation: str
-    advice: str
-
-
-class AbsenceList(ResponseModel):
-    """The absences of one round, ordered by phase."""
-
-    items: tuple[AbsenceResponse, ...]

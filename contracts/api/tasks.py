@@ -3,12 +3,11 @@
 from typing import Literal
 
 from contracts.api.base import AddressText, Amount, ResponseModel
-from contracts.api.lifecycle import Decision, TaskState, Wait, WaitCause
 from contracts.digests import Digest
 from contracts.protocol.terms import Terms
 
-TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
-"""`ending`: cancelled, but the last round is still open."""
+ChainStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
+"""A task's status on chain. `ending`: cancelled, but the last round is still open."""
 
 
 class TreasuryResponse(ResponseModel):
@@ -38,7 +37,7 @@ class TaskResponse(ResponseModel):
     name: str | None
     purpose: str | None = None
     requested_nodes: tuple[AddressText, ...] = ()
-    status: TaskStatus
+    status: ChainStatus
     forged_round: int | None = None
     is_stopped_early: bool = False
     spec_digest: Digest
@@ -82,45 +81,3 @@ class ApprovalResponse(ResponseModel):
     policy_digest: str
     block_number: int
     transaction_hash: str
-
-
-class HospitalPartResponse(ResponseModel):
-    """A task's state at a hospital, as its network reported it. `obstacle` is why it cannot work now."""
-
-    name: str
-    state: TaskState
-    obstacle: WaitCause | None
-    since_unix_s: int
-
-
-class NetworkPartResponse(ResponseModel):
-    """A network's part in a task, or in a template's feasibility stage.
-
-    `decision` is `offered` until the operator approves or refuses, and `ready` once the approval is on chain.
-    A revoked approval counts as `refused`. `since_unix_s` is null if the hub does not know the time.
-
-    `hospitals`, the `waits` within the network and the `reason` for a refusal are shown only to admins,
-    auditors and the network's own operators. For others, `hospitals` is null.
-    """
-
-    node: AddressText
-    name: str | None
-    decision: Decision
-    since_unix_s: int | None
-    reason: str | None = None
-    hospitals: tuple[HospitalPartResponse, ...] | None
-    waits: tuple[Wait, ...] = ()
-
-
-class LifecycleResponse(ResponseModel):
-    """A task's state. `round` is its latest round, and null before the first.
-
-    `waits` says for which network, or whether for the hub, the chain or the council, the task waits. It names
-    no hospital, and is empty only if the task is over.
-    """
-
-    task: int
-    status: TaskStatus
-    round: int | None
-    waits: tuple[Wait, ...]
-    networks: tuple[NetworkPartResponse, ...]

@@ -32,7 +32,7 @@ def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
     files = {"the CA's": settings.ca_file, "the SuperLink's": settings.superlink_certificate_file}
     texts = {name: file.read_text() for name, file in files.items() if file is not None and file.exists()}
     if settings.certificate_file is not None:
-        with suppress(OSError):  # the proxy is down; the alert about disconnected nodes covers that
+        with suppress(OSError):  # the proxy is down; the warning about disconnected nodes covers that
             texts["the hub's"] = ssl.get_server_certificate(settings.proxy_address, timeout=_TIMEOUT_S)
     for name, text in texts.items():
         end = max(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(text.encode()))

@@ -21,7 +21,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database
-from orchestrator.database.tables import AlertRecord, load_alerts
+from orchestrator.database.tables import WarningRecord, load_warnings
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
@@ -51,7 +51,7 @@ class Maintenance:
     """Periodic jobs of the worker that holds the lease.
 
     Renews the coordinator's token, syncs the nodes' Flower keys with the SuperLink, and raises and clears
-    alerts.
+    warnings.
     """
 
     settings: Settings
@@ -95,11 +95,11 @@ class Maintenance:
         return found if self._is_checked else None
 
     def run_due_checks(self) -> None:
-        """Run the maintenance jobs whose interval has passed, and set or clear their alerts in the database.
+        """Run the maintenance jobs whose interval has passed, and set or clear their stored warnings.
 
         The jobs renew the coordinator's token, register and remove nodes' keys at the Flower SuperLink, and
         check gas, disk space and the expiry of tokens and certificates. A job that fails
-        sets an alert and is retried within 10 s; database errors propagate.
+        sets a warning and is retried within 10 s; database errors propagate.
         """
         with self.database.read() as unit:
             last_event = unit[StreamRepository].last_id()
@@ -112,12 +112,12 @@ class Maintenance:
                 try:
                     message = self._check(subject, self.clock.now_unix_s())
                 except (OSError, ValueError, ChainError, ApiError) as error:
-                    self._set_alert(
+                    self._set_warning(
                         subject, f"{subject} cannot be checked: run `collegium hub doctor`", error
                     )
                     self._next_due_s[subject] = time.monotonic() + min(interval_s, 10)
                 else:
-                    self._set_alert(subject, message)
+                    self._set_warning(subject, message)
                     if subject in _ROUND_CHECKS and self._nodes is not None and not self._needs_node_list:
                         self._next_due_s[subject] = time.monotonic() + _IDLE_INTERVAL_S
         self._is_checked = True
@@ -196,14 +196,14 @@ class Maintenance:
             except FlowerError as error:
                 logger.warning("%s could not be %s: %s", what, done, error)
 
-    def _set_alert(self, subject: str, message: str | None, cause: Exception | None = None) -> None:
+    def _set_warning(self, subject: str, message: str | None, cause: Exception | None = None) -> None:
         with self.database.read() as unit:
-            if load_alerts(unit).get(subject) == message:
+            if load_warnings(unit).get(subject) == message:
                 return
-        logger.warning("%s%s", message or f"{subject}: alert cleared", f" ({cause})" if cause else "")
+        logger.warning("%s%s", message or f"{subject}: warning cleared", f" ({cause})" if cause else "")
         with self.database.write() as unit:
-            unit.execute(delete(AlertRecord).filter_by(subject=subject))
-            unit.add_all([AlertRecord(subject, message)] if message else [])
+            unit.execute(delete(WarningRecord).filter_by(subject=subject))
+            unit.add_all([WarningRecord(subject, message)] if message else [])
 
 
 def _depends_on_online_nodes(task: TaskState) -> bool:

@@ -16,7 +16,7 @@ app = typer.Typer(add_completion=False)
 @exit_on_error()
 @translate_errors()
 def worker(_config: ConfigOption = None) -> None:
-    """Run the hub's worker: index the chain, relay signed messages, advance rounds and raise alerts."""
+    """Run the hub's worker: index the chain, relay signed messages, advance rounds and raise warnings."""
     # Imported late, because every `collegium hub` command loads this module.
     from collegium.common.chain.client import EndpointPool, Rpc
     from deploy.hub.maintenance import Maintenance

@@ -63,7 +63,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The hub has an alert about {{ $labels.subject }}; /readyz says what to do"
+          summary: "The hub has a warning about {{ $labels.subject }}; /readyz says what to do"
       - alert: CollegiumWorkerStuck
         expr: time() - collegium_worker_last_success_timestamp_seconds > 120
         labels: {severity: critical}

@@ -24,13 +24,13 @@ from collegium.common.machine.api.routing import (
 )
 from collegium.common.machine.api.store import ApiStore, Job
 from collegium.common.machine.errors import ConflictError, NotFoundError
-from collegium.common.notifications.notices import TaskNews
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.system.checks import all_pass
 from collegium.common.system.sandbox import Sandbox
 from collegium.common.system.setup import lock_setup_folder
 from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
+from contracts.api.lifecycle import TaskStatus
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import Digest
@@ -38,9 +38,7 @@ from deploy.node.operations import (
     HospitalSummary,
     Node,
     NodeOverview,
-    TaskProgress,
-    TaskReview,
-    TaskSummary,
+    NodeTask,
     serve_invites,
 )
 from deploy.node.setup import get_members_folder
@@ -68,11 +66,11 @@ RoundQuery = Annotated[int | None, Query(alias="round", ge=0, le=MAX_SAFE_INTEGE
 NamePath = Annotated[SiteName, fastapi.Path(examples=["hospital-1"])]
 
 
-def _read_task(task: Id, node: NodeDep) -> TaskSummary:
+def _read_task(task: Id, node: NodeDep) -> NodeTask:
     return node.read_task(task)
 
 
-TaskDep = Annotated[TaskSummary, Depends(_read_task)]
+TaskDep = Annotated[NodeTask, Depends(_read_task)]
 
 
 class ApprovalRequest(BaseModel):
@@ -158,20 +156,20 @@ def remove_hospital(name: NamePath, node: NodeDep) -> None:
 
 
 @read.get("/v1/tasks")
-def list_tasks(node: NodeDep, paging: PagingDep) -> ListPage[TaskSummary]:
+def list_tasks(node: NodeDep, paging: PagingDep) -> ListPage[NodeTask]:
     """List the tasks on chain, with their state at each hospital, their waits and the network's points."""
     indexes = paging.select_indexes(node.count_tasks())
     return paging.respond(indexes.map(lambda index: node.read_task(index + 1)))
 
 
 @read.get("/v1/tasks/{task}")
-def get_task(summary: TaskDep) -> TaskSummary:
+def get_task(summary: TaskDep) -> NodeTask:
     """Get a task's state on chain and at each hospital, its waits, and the network's points."""
     return summary
 
 
 @read.get("/v1/tasks/{task}/lifecycle")
-def get_lifecycle(task: Id, node: NodeDep) -> TaskProgress:
+def get_lifecycle(task: Id, node: NodeDep) -> TaskStatus:
     """Get a task's state and waits as the node last saw them. This works while the chain is down."""
     if (found := next((each for each in node.list_tasks() if each.task == task), None)) is None:
         raise NotFoundError(f"the node does not track task {task}")
@@ -179,7 +177,7 @@ def get_lifecycle(task: Id, node: NodeDep) -> TaskProgress:
 
 
 @operate.get("/v1/tasks/{task}/terms")
-def review_task(task: Id, node: NodeDep) -> TaskReview:
+def review_task(task: Id, node: NodeDep) -> NodeTask:
     """Describe the terms of a task that the node can approve. The node signs in to the hub for this."""
     return node.review_task(task)
 
@@ -233,7 +231,7 @@ def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
 
 
 @read.get("/v1/task-templates")
-def list_templates(node: NodeDep, paging: PagingDep) -> ListPage[TaskProgress]:
+def list_templates(node: NodeDep, paging: PagingDep) -> ListPage[TaskStatus]:
     """List the templates for which the node asks its hospitals for counts."""
     return paging.by_position([each for each in node.list_tasks() if each.task is None])
 
@@ -329,20 +327,6 @@ def _read_health(file: Path) -> Health:
     return Health(overview.problems, versions, overview.certificate_expires_unix_s)
 
 
-def _read_tasks(file: Path) -> list[TaskNews]:
-    node = Node.load(file)
-    return [
-        TaskNews(
-            each.task or each.spec_digest,
-            each.name,
-            [] if each.state == "refused" else each.waits,
-            "awaits your decision" if each.state == "offered" else None,
-            ("network", node.config.network_name),
-        )
-        for each in node.list_tasks()
-    ]
-
-
 def _read_notify_settings(file: Path) -> NotifySettings:
     config = Node.load(file).config
     sender = f"network {config.network_name or config.address}"
@@ -355,7 +339,7 @@ API = MachineApi(
     _configure,
     _read_startup_settings,
     _read_health,
-    _read_tasks,
+    lambda file: Node.load(file).list_tasks(),
     _read_notify_settings,
     _revoke_unlisted,
     run_in_background=serve_invites,

@@ -284,17 +284,8 @@ def validate(
 @app.result_command("tasks")
 def tasks(config: ConfigOption = None) -> CommandResult:
     """Show each task's state at the network and its hospitals, and for whom it waits."""
-    from contracts.api.lifecycle import format_state, format_wait
-
-    found, lines = _open_node(config).list_tasks(), []
-    for each in found:
-        title = f"template {each.spec_digest}" if each.task is None else f"task {each.task}"
-        lines.append(f"{title} ({each.name or 'no name yet'}): {format_state(each.state, each.round)}")
-        lines += (
-            f"  {site.name}: {format_state(site.state, each.round, site.obstacle)}" for site in each.hospitals
-        )
-        lines += (f"  {format_wait(wait)}" for wait in each.waits)
-    text = "\n".join(lines) or "The running node has found no task yet."
+    found = _open_node(config).list_tasks()
+    text = "\n".join(each.describe() for each in found) or "The running node has found no task yet."
     return CommandResult({"tasks": [each.model_dump() for each in found]}, text)
 
 

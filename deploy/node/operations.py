@@ -23,7 +23,7 @@ from collegium.common.system.checks import all_pass, format_checks
 from collegium.common.system.files import locked_folder, sync_folder
 from collegium.common.system.settings_file import update_setting
 from collegium.common.system.setup import lock_setup_folder
-from contracts.api.lifecycle import TaskState, Wait, WaitCause
+from contracts.api.lifecycle import TaskStatus, Wait
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.digests import is_digest
@@ -54,7 +54,7 @@ from tier_global.node.hub_link import (
     request_token,
     verify_model,
 )
-from tier_global.node.lifecycle import TaskList, TrackedTask, describe_task
+from tier_global.node.lifecycle import TaskList, describe_task
 from tier_global.node.withdrawal import report_withdrawal
 from tier_local.common.network import Network
 from tier_local.nvflare.provisioning import invites, provision
@@ -102,59 +102,12 @@ class NodeOverview(BaseModel):
     certificate_expires_unix_s: int | None
 
 
-class HospitalTask(BaseModel):
-    """A task's state at a hospital since `since_unix_s`. `obstacle` is why it cannot work on it now."""
+class NodeTask(TaskStatus):
+    """A task's status at a node, with the facts on chain.
 
-    name: str
-    state: TaskState
-    obstacle: WaitCause | None
-    since_unix_s: int
-
-
-class TaskProgress(BaseModel):
-    """A task's state at the network and its hospitals, and for whom it waits.
-
-    `task` is null for a template, for which the hospitals are only asked for counts. The network's `state` is
-    `approved` once its operator has approved, and `ready` once the node has signed.
+    `millipoints` are the thousandths of a point that the node's group has earned. `description` has the
+    terms in plain language, but only in a review.
     """
-
-    task: int | None
-    name: str | None
-    spec_digest: str
-    state: TaskState
-    round: int | None
-    hospitals: list[HospitalTask]
-    waits: list[Wait]
-
-    @classmethod
-    def from_tracked(cls, task: TrackedTask, outage: Wait | None) -> Self:
-        """Describe a task of the running node's list. `outage` is the wait for a node that is not running."""
-        state, offer = task.derive_state(task.decision), task.offer
-        waits = list(offer.waits)
-        undelivered = [each for each in waits if each.cause == "undelivered"]
-        if outage and (undelivered or not offer.is_over):
-            waits = [*undelivered, outage]
-        return cls(
-            task=offer.task,
-            name=task.name,
-            spec_digest=offer.spec_digest,
-            state=state,
-            round=offer.round if state == "in_round" else None,
-            hospitals=[
-                HospitalTask(
-                    name=name,
-                    state=task.derive_state(own.decision),
-                    obstacle=own.obstacle,
-                    since_unix_s=own.since_unix_s,
-                )
-                for name, own in task.hospitals.items()
-            ],
-            waits=waits,
-        )
-
-
-class TaskSummary(TaskProgress):
-    """A task on chain. `millipoints` are the thousandths of a point that the node's group has earned."""
 
     task: int
     end_reason: EndReason | None
@@ -164,12 +117,7 @@ class TaskSummary(TaskProgress):
     rounds_played: int
     has_model: bool
     millipoints: int
-
-
-class TaskReview(TaskSummary):
-    """A task with its terms in plain language."""
-
-    description: list[str]
+    description: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -309,12 +257,12 @@ class Node:
         """Return the number of tasks on chain. Their ids start at 1."""
         return connect_chain(self.config).read(int, "Tasks", "taskCount")
 
-    def list_tasks(self) -> list[TaskProgress]:
+    def list_tasks(self) -> list[TaskStatus]:
         """Return the tasks and templates that the node tracks, open ones first. Connects to nothing."""
         found = TaskList.read(self.config.state_folder)
-        return [TaskProgress.from_tracked(each, self._find_outage(found)) for each in found.tasks]
+        return [each.to_status(self.config.network_name, self._find_outage(found)) for each in found.tasks]
 
-    def read_task(self, task: int) -> TaskSummary:
+    def read_task(self, task: int) -> NodeTask:
         """Read a task's state and the network's points from the chain, and add its hospitals' reports."""
         chain, address = connect_chain(self.config), self.config.address
         state, found = chain.task(task), TaskList.read(self.config.state_folder)
@@ -331,8 +279,10 @@ class Node:
             current.name, current.hospitals = known.name, known.hospitals
             current.offer = current.offer.model_copy(update={"waits": waits})
         last_round = chain.round(task, state.rounds_closed) if state.is_over and state.rounds_closed else None
-        return TaskSummary(
-            **dict(TaskProgress.from_tracked(current, self._find_outage(found, state.created_unix_s))),
+        return NodeTask(
+            **dict(
+                current.to_status(self.config.network_name, self._find_outage(found, state.created_unix_s))
+            ),
             end_reason=state.explain_end(last_round),
             is_paused=state.is_paused and not state.is_over,
             terms_digest=state.terms.digest,
@@ -342,11 +292,13 @@ class Node:
             millipoints=chain.read(int, "Rounds", "pointsOf", task, chain.node(address).group),
         )
 
-    def review_task(self, task: int) -> TaskReview:
+    def review_task(self, task: int) -> NodeTask:
         """Describe a task that the node can approve."""
         summary = self.read_task(task)
         review = self._open_member().review_task(task, None)
-        return TaskReview(**dict(summary) | {"name": review.name}, description=review.describe().splitlines())
+        return summary.model_copy(
+            update={"name": review.name, "description": tuple(review.describe().splitlines())}
+        )
 
     def approve_task(
         self, task: int, progress: Callable[[str], None], *, now: bool = False

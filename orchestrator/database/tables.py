@@ -1,4 +1,4 @@
-"""The list of all the hub's tables, and those for the worker's lease and alerts, such as low gas."""
+"""The list of all the hub's tables, and those for the worker's lease and warnings, such as low gas."""
 
 from functools import cache
 from importlib import import_module
@@ -28,8 +28,8 @@ class Lease(Record):
     expires_unix_s: Mapped[int]
 
 
-class AlertRecord(Record):
-    """The current alert on one subject. It is public through `/readyz`, so it must not contain paths."""
+class WarningRecord(Record):
+    """The current warning on one subject. It is public through `/readyz`, so it must not contain paths."""
 
     __tablename__ = "alerts"
 
@@ -37,10 +37,11 @@ class AlertRecord(Record):
     message: Mapped[str] = mapped_column(Text)
 
 
-def load_alerts(unit: Session) -> dict[str, str]:
-    """Return the hub's current maintenance alerts, as messages keyed by subject, such as `disk`."""
+def load_warnings(unit: Session) -> dict[str, str]:
+    """Return the hub's current maintenance warnings, as messages keyed by subject, such as `disk`."""
     return {
-        each.subject: each.message for each in unit.scalars(select(AlertRecord).order_by(AlertRecord.subject))
+        each.subject: each.message
+        for each in unit.scalars(select(WarningRecord).order_by(WarningRecord.subject))
     }
 
 

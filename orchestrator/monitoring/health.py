@@ -12,7 +12,7 @@ from contracts.versions import NODE_MESSAGES
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
-from orchestrator.database.tables import load_alerts
+from orchestrator.database.tables import load_warnings
 from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.services import ServicesDep
 
@@ -38,7 +38,7 @@ def readiness(services: ServicesDep, response: Response) -> ReadyResponse:
     try:
         with services.database.read() as unit:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))
-            warnings += tuple(load_alerts(unit).values())
+            warnings += tuple(load_warnings(unit).values())
             if unit[ProjectionRepository].last_block() is None:
                 not_ready = ("the worker has not read the chain yet; is `collegium hub worker` running?",)
     except DatabaseUnavailableError:

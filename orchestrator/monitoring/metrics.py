@@ -25,11 +25,10 @@ from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_h
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.tables import SUBJECTS, load_alerts
+from orchestrator.database.tables import SUBJECTS, load_warnings
 from orchestrator.events.feed import EventFeed
 from orchestrator.reports.consortium import Consortium
-from orchestrator.reports.notices import list_task_news
-from orchestrator.rounds.aggregates import list_forgery_alerts
+from orchestrator.rounds.aggregates import list_forged_rounds
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
 
@@ -102,7 +101,7 @@ class HubCollector(Collector):
         with self.database.read() as unit:
             consortium = Consortium(unit, self.clock)
             yield from _database_metrics(unit, consortium.now_unix_s)
-            yield from WaitCollector(list_task_news(consortium), consortium.now_unix_s).collect()
+            yield from WaitCollector(consortium.list_statuses(), consortium.now_unix_s).collect()
 
     def collect_store(self) -> Iterator[Metric]:
         """Yield the artifact store's usage. It is cached for a minute, because counting visits every file."""
@@ -118,7 +117,7 @@ class HubCollector(Collector):
 def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     tasks = collections.Counter[str](task.status for task in unit[ProjectionRepository].tasks())
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
-    forged = len(list_forgery_alerts(unit, now_unix_s))
+    forged = len(list_forged_rounds(unit, now_unix_s))
     yield GaugeMetricFamily("collegium_forged_rounds", "Forged rounds that await the council.", forged)
     phases = dict.fromkeys((phase.label for phase in Phase if phase is not Phase.NONE), 0)
     phases |= unit[ProjectionRepository].count_rounds()
@@ -136,7 +135,7 @@ def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
         "collegium_gas_used", "Gas of settled transactions.", "kind", unit[OutboxRepository].gas_by_kind()
     )
     yield from _endpoint_metrics(load_endpoint_health(unit))
-    warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(load_alerts(unit), 1)
+    warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(load_warnings(unit), 1)
     yield _labelled("collegium_warning", "Whether /readyz warns of a subject.", "subject", warned)
     if (last := unit[ProjectionRepository].last_block()) is not None:
         yield GaugeMetricFamily("collegium_indexed_block", "The last block in the projection.", last.number)

@@ -3,7 +3,7 @@
 from functools import cached_property
 
 from collegium.common.web.errors import NotFoundError
-from contracts.api.lifecycle import EXPECTED_CAUSES
+from contracts.api.lifecycle import EXPECTED_CAUSES, DetailedWait, TaskStatus
 from contracts.api.models import MetricResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
@@ -11,12 +11,12 @@ from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.projection.state import RoundState
+from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
 from orchestrator.models.queries import ValidationRepository
 from orchestrator.rounds.responses import build_round_response
-from orchestrator.tasks.lifecycle import list_waits, load_obstacles
+from orchestrator.tasks.lifecycle import build_status, build_wait, list_waits, load_stored_waits
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.responses import build_task_responses
 from orchestrator.tasks.tables import WaitRecord
@@ -78,18 +78,26 @@ class Consortium:
 
     @cached_property
     def _stored_waits(self) -> dict[int, list[WaitRecord]]:
-        return load_obstacles(self.unit, self.now_unix_s)
+        return load_stored_waits(self.unit, self.now_unix_s)
 
-    def waits(self, task: TaskResponse) -> list[WaitRecord]:
-        """Return for whom a task waits, including those who are working. Empty only if it is over."""
-        if task.ended_unix_s is not None:
+    def _list_waits(self, task: TaskState) -> list[WaitRecord]:
+        if task.is_over:
             return []
-        state, stored = require_task(self.unit, task.task), self._stored_waits.get(task.task, ())
-        return list_waits(state, self._open_states.get(task.task), stored, self.now_unix_s)
+        stored = self._stored_waits.get(task.task, ())
+        return list_waits(task, self._open_states.get(task.task), stored, self.now_unix_s)
 
-    def obstacles(self, task: TaskResponse) -> list[WaitRecord]:
-        """Return those of a task's waits that somebody has to resolve."""
-        return [each for each in self.waits(task) if each.cause not in EXPECTED_CAUSES]
+    def list_statuses(self) -> list[TaskStatus]:
+        """Return the status of each task that has not ended, newest first, without the networks' parts."""
+        tasks = (each for each in self.chain.tasks()[::-1] if not each.is_over)
+        return [build_status(self.unit, each, self._list_waits(each)) for each in tasks]
+
+    def blocking_waits(self, task: TaskResponse) -> list[DetailedWait]:
+        """Return those of a task's waits that somebody has to resolve, oldest first."""
+        return [
+            DetailedWait(**dict(build_wait(each, self._names)), task=task.task, node=each.node or None)
+            for each in self._list_waits(require_task(self.unit, task.task))
+            if each.cause not in EXPECTED_CAUSES
+        ]
 
     @cached_property
     def open_rounds(self) -> dict[int, RoundResponse]:
@@ -146,14 +154,14 @@ class Consortium:
     def stage(self, task: TaskResponse) -> str:
         """Return a task's status for display, which is more specific than `task.status`.
 
-        An active task is `waiting` if it has an obstacle or too few approvals for its next round, else
+        An active task is `waiting` if it has a blocking wait or too few approvals for its next round, else
         `running`. A task that finished before playing all its rounds is `stopped_early` or `expired`. Any
         task with a forged round is `forged`.
         """
         if task.forged_round:
             return "forged"
         if task.status == "active":
-            return "waiting" if self.lacks_approvals(task) or self.obstacles(task) else "running"
+            return "waiting" if self.lacks_approvals(task) or self.blocking_waits(task) else "running"
         if task.is_stopped_early:
             return "stopped_early"
         is_short = task.status == "finished" and task.rounds_played < task.terms.rounds

@@ -2,25 +2,13 @@
 
 from collections.abc import Iterator
 
-from collegium.common.notifications.notices import Notice, TaskNews, list_task_notices, quote_name
-from orchestrator.chain.projection.names import NameRepository
+from collegium.common.notifications.notices import Notice, list_task_notices, quote_name
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.reports.alerts import build_overview
 from orchestrator.reports.consortium import Consortium
-from orchestrator.tasks.lifecycle import build_wait
+from orchestrator.reports.overview import build_overview
 from orchestrator.web.access.principal import Principal
 
 _ADMIN = Principal("notifications", "admin", 0)
-
-
-def list_task_news(consortium: Consortium) -> list[TaskNews]:
-    """Return the waits of each task that has not ended."""
-    names = consortium.unit[NameRepository].names()
-    return [
-        TaskNews(task.task, task.name, [build_wait(each, names) for each in waits])
-        for task in consortium.tasks.values()
-        if (waits := consortium.waits(task))
-    ]
 
 
 def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) -> list[Notice]:
@@ -29,12 +17,12 @@ def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) ->
     Args:
         consortium: The current state.
         public_url: The hub's URL, for links to the dashboard.
-        stuck_after_s: The age at which an obstacle is reported.
+        stuck_after_s: The age at which a wait is reported.
     """
     notices = []
     for each in build_overview(consortium, _ADMIN).decisions:
-        match each.kind:
-            case "action":
+        match each.cause:
+            case "signatures":
                 text = f"A governance action ({each.detail}) awaits the council's signatures"
                 path = f"council/{each.subject}"
             case "enrolment":
@@ -47,7 +35,7 @@ def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) ->
                 continue
         notices.append(Notice(path, f"{text}: {public_url}/{path}"))
     notices += _list_absences(consortium, public_url)
-    return notices + list_task_notices(list_task_news(consortium), consortium.now_unix_s, stuck_after_s)
+    return notices + list_task_notices(consortium.list_statuses(), consortium.now_unix_s, stuck_after_s)
 
 
 def _list_absences(consortium: Consortium, public_url: str) -> Iterator[Notice]:

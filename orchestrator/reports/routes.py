@@ -20,9 +20,9 @@ from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.models.routes import ModelInQuery
 from orchestrator.options import AppOptions
-from orchestrator.reports.alerts import build_overview
 from orchestrator.reports.consortium import Consortium
 from orchestrator.reports.evidence import EvidenceService
+from orchestrator.reports.overview import build_overview
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import EARLIER_ROUNDS, load_progress
 from orchestrator.reports.study import build_study

@@ -9,8 +9,8 @@ from functools import cached_property
 
 from sqlalchemy import select
 
+from contracts.api.lifecycle import DetailedWait
 from contracts.api.lineage import hash_aggregate_inputs
-from contracts.api.overview import Alert
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.documents import DocumentStore
 from orchestrator.chain.projection.lookups import require_task
@@ -63,16 +63,21 @@ class AggregateRepository(Repository):
         return [each.round for each in states if inputs.get(build_state_key(each)) != _hash_inputs(each)]
 
 
-def list_forgery_alerts(unit: UnitOfWork, now_unix_s: int) -> list[Alert]:
-    """Return an alert for each forged round, while the council can still void it or cancel its task."""
+def list_forged_rounds(unit: UnitOfWork, now_unix_s: int) -> list[DetailedWait]:
+    """Return a wait for each forged round, while the council can still void it or cancel its task."""
     found = []
     for state, _ in unit[AggregateRepository].mismatches:
         task = require_task(unit, state.task)
         until_unix_s = (state.closed_unix_s or 0) + task.terms.appeal_s
         if now_unix_s < until_unix_s or not task.is_over:
             found.append(
-                Alert.from_source(
-                    state, kind="forged", since_unix_s=state.closed_unix_s, until_unix_s=until_unix_s
+                DetailedWait(
+                    party="council",
+                    cause="forged",
+                    task=state.task,
+                    round=state.round,
+                    since_unix_s=state.closed_unix_s or 0,
+                    until_unix_s=until_unix_s,
                 )
             )
     return found

@@ -7,11 +7,9 @@ from fastapi import APIRouter, Path
 from pydantic import Field, field_validator
 from sqlalchemy import delete
 
-from contracts.api.base import NonNegativeInt
-from contracts.api.rounds import AbsenceList, AggregateChecksResponse, WorkingPhase
+from contracts.api.lifecycle import ABSENCE_CAUSES, DetailedWait, WaitList, WorkingPhase, parse_absence_cause
+from contracts.api.rounds import AggregateChecksResponse
 from contracts.digests import Digest
-from contracts.protocol.absence import AbsenceReason
-from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -29,32 +27,26 @@ router = APIRouter(prefix="/v1/tasks/{task}", tags=["rounds"], route_class=Authe
 _MAX_DRAWN = 256
 
 
-class AbsenceNoteBody(Body):
-    """Why a node has not submitted its message, and since when."""
+class AbsenceReport(Body):
+    """The waits for the networks that are absent from one phase. Only node, cause and start are stored."""
 
-    node: Address
-    reason: AbsenceReason
-    since_unix_s: NonNegativeInt
-
-
-class AbsenceNotes(Body):
-    """All absences in one phase, at most one per node."""
-
-    items: Annotated[tuple[AbsenceNoteBody, ...], Field(max_length=_MAX_DRAWN)]
+    items: Annotated[tuple[DetailedWait, ...], Field(max_length=_MAX_DRAWN)]
 
     @field_validator("items")
     @classmethod
-    def _one_for_a_node(cls, items: tuple[AbsenceNoteBody, ...]) -> tuple[AbsenceNoteBody, ...]:
-        if len({note.node for note in items}) < len(items):
-            raise ValueError("two notes are about the same node")
+    def _check_items(cls, items: tuple[DetailedWait, ...]) -> tuple[DetailedWait, ...]:
+        if any(each.node is None or each.cause not in ABSENCE_CAUSES for each in items):
+            raise ValueError(f"each wait needs a node, and one of the causes {', '.join(ABSENCE_CAUSES)}")
+        if len({each.node for each in items}) < len(items):
+            raise ValueError("two waits are about the same node")
         return items
 
 
 @router.get("/rounds/{round_number}/absences")
-def list_absences(task: TaskInPath, round_number: RoundInPath, services: ServicesDep) -> AbsenceList:
+def list_absences(task: TaskInPath, round_number: RoundInPath, services: ServicesDep) -> WaitList:
     """List the nodes that missed a phase of the round or are currently blocked, with the cause."""
     with services.database.read() as unit:
-        return AbsenceList(items=load_absences(unit, require_round(unit, task, round_number)))
+        return WaitList(items=load_absences(unit, require_round(unit, task, round_number)))
 
 
 @router.put("/rounds/{round_number}/absences/{phase}")
@@ -62,16 +54,19 @@ def report_absences(
     task: TaskInPath,
     round_number: RoundInPath,
     phase: Annotated[WorkingPhase, Path(description="the phase that the nodes have not completed")],
-    request: AbsenceNotes,
+    request: AbsenceReport,
     services: ServicesDep,
-) -> AbsenceList:
+) -> WaitList:
     """Report which nodes have not completed a phase of a round, and why.
 
     The round coordinator sends this. It replaces the earlier report for that phase.
     """
     number = Phase[phase.upper()].value
     notes = [
-        AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items
+        AbsenceNote(
+            task, round_number, number, str(each.node), parse_absence_cause(each.cause), each.since_unix_s
+        )
+        for each in request.items
     ]
     with services.database.write() as unit:
         state = require_round(unit, task, round_number)
@@ -81,7 +76,7 @@ def report_absences(
         if {note.node: note for note in known if note.phase == number} != {note.node: note for note in notes}:
             unit.execute(delete(AbsenceNote).filter_by(task=task, round=round_number, phase=number))
             unit.add_all(notes)
-        return AbsenceList(items=load_absences(unit, state))
+        return WaitList(items=load_absences(unit, state))
 
 
 class AggregateReport(Body):
@@ -109,7 +104,7 @@ def report_aggregate(
 ) -> None:
     """Report the aggregate that the round coordinator computed, replacing an earlier report.
 
-    If the round is or becomes final with another model, the hub halts the task and raises an alert.
+    If the round is or becomes final with another model, the hub halts the task.
     """
     with services.database.write() as unit:
         key = build_state_key(require_round(unit, task, round_number))

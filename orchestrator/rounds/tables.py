@@ -4,6 +4,7 @@ from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.database.base import Address, DigestText, Record
+from contracts.api.lifecycle import AbsenceCause
 from contracts.api.rounds import CommentKind
 from orchestrator.chain.projection.tables import DocumentKey
 
@@ -17,7 +18,7 @@ class AbsenceNote(Record):
     round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     phase: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     node: Mapped[str] = mapped_column(Address, primary_key=True)
-    reason: Mapped[str] = mapped_column(String(40))
+    reason: Mapped[AbsenceCause] = mapped_column(String(40))
     since_unix_s: Mapped[int]
 
 

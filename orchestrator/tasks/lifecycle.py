@@ -1,6 +1,6 @@
 """Reads a task's life cycle: each network's part in it, and what it waits for.
 
-The worker stores the obstacles that it finds (`orchestrator.worker.waits`), so a reader needs one query for
+The worker stores the waits that it finds (`orchestrator.worker.waits`), so a reader needs one query for
 them. It adds who is working, and whether the worker itself has stopped.
 """
 
@@ -11,8 +11,7 @@ from pydantic import TypeAdapter, ValidationError
 from sqlalchemy import func, select, true
 
 from contracts.api.base import Name
-from contracts.api.lifecycle import MAX_WAITS, Decision, NetworkTask, Wait, derive_state
-from contracts.api.tasks import HospitalPartResponse, LifecycleResponse, NetworkPartResponse
+from contracts.api.lifecycle import MAX_WAITS, Decision, NetworkTask, TaskPart, TaskStatus, Wait, derive_state
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -66,7 +65,7 @@ def store_reports(unit: UnitOfWork, node: str, reports: Sequence[NetworkTask], n
             row.report = row.report | {"hospitals": hospitals, "waits": []}
 
 
-def load_obstacles(unit: UnitOfWork, now_unix_s: int) -> dict[int, list[WaitRecord]]:
+def load_stored_waits(unit: UnitOfWork, now_unix_s: int) -> dict[int, list[WaitRecord]]:
     """Return the stored waits of the tasks that have not ended, oldest first, by task number.
 
     If no worker is active, the stored waits may be stale, and that is each task's first wait.
@@ -90,19 +89,19 @@ def load_obstacles(unit: UnitOfWork, now_unix_s: int) -> dict[int, list[WaitReco
 
 
 def list_waits(
-    task: TaskState, open_round: RoundState | None, obstacles: Sequence[WaitRecord], now_unix_s: int
+    task: TaskState, open_round: RoundState | None, stored: Sequence[WaitRecord], now_unix_s: int
 ) -> list[WaitRecord]:
     """Return a task's stored waits, followed by the parties that are working. Empty only if it is over.
 
     Args:
         task: The task.
         open_round: Its open round, or None.
-        obstacles: Its entry in `load_obstacles`.
+        stored: Its entry in `load_stored_waits`.
         now_unix_s: Current time.
     """
     if task.is_over:
         return []
-    waits, since_unix_s = list(obstacles), now_unix_s
+    waits, since_unix_s = list(stored), now_unix_s
     if open_round is not None:
         since_unix_s, missing = open_round.phases[-1].started_unix_s, list_awaited(open_round)
         # A network may have submitted since the worker last looked.
@@ -131,25 +130,35 @@ def build_wait(record: WaitRecord, names: Mapping[str, str]) -> Wait:
     return Wait(party=record.party, name=name, cause=record.cause, since_unix_s=record.since_unix_s)
 
 
-def build_lifecycle(
-    unit: UnitOfWork, task: TaskState, reader: Principal, now_unix_s: int
-) -> LifecycleResponse:
+def build_status(
+    unit: UnitOfWork, task: TaskState, waits: Sequence[WaitRecord], parts: Sequence[TaskPart] = ()
+) -> TaskStatus:
+    """Return a task's status from its `list_waits`, and the networks' parts that the reader may see."""
+    names, digest = unit[NameRepository].names(), task.terms.spec_digest
+    decision: Decision = "ready" if task.rounds_requested else "offered"
+    state = derive_state(decision, is_in_round=True, is_over=task.is_over)
+    return TaskStatus(
+        party="hub",
+        task=task.task,
+        name=unit[NameRepository].get_task_name(digest),
+        spec_digest=digest,
+        state=state,
+        round=task.rounds_requested if state == "in_round" else None,
+        waits=[build_wait(each, names) for each in waits[:MAX_WAITS]],
+        parts=parts,
+    )
+
+
+def load_status(unit: UnitOfWork, task: TaskState, reader: Principal, now_unix_s: int) -> TaskStatus:
     """Return what a task waits for, and each network's part in it as far as the caller may see it."""
     state = (
         unit[ProjectionRepository].round(task.task, task.rounds_requested) if task.has_open_round else None
     )
-    waits = list_waits(task, state, load_obstacles(unit, now_unix_s).get(task.task, ()), now_unix_s)
-    names = unit[NameRepository].names()
-    return LifecycleResponse(
-        task=task.task,
-        status=task.status,
-        round=task.rounds_requested or None,
-        waits=tuple(build_wait(each, names) for each in waits[:MAX_WAITS]),
-        networks=tuple(redact_part(each, reader) for each in load_parts(unit, task)),
-    )
+    waits = list_waits(task, state, load_stored_waits(unit, now_unix_s).get(task.task, ()), now_unix_s)
+    return build_status(unit, task, waits, [redact_part(each, reader) for each in load_parts(unit, task)])
 
 
-def load_parts(unit: UnitOfWork, task: TaskState) -> list[NetworkPartResponse]:
+def load_parts(unit: UnitOfWork, task: TaskState) -> list[TaskPart]:
     """Return the part of each admitted network that was asked to approve a task or has decided on it."""
     digest, chain = task.terms.spec_digest, unit[ProjectionRepository]
     requested = unit[SpecRepository].load_metadata([digest])[digest].requested_nodes
@@ -169,7 +178,7 @@ def load_parts(unit: UnitOfWork, task: TaskState) -> list[NetworkPartResponse]:
     return parts
 
 
-def load_template_parts(unit: UnitOfWork, template: str) -> list[NetworkPartResponse]:
+def load_template_parts(unit: UnitOfWork, template: str) -> list[TaskPart]:
     """Return each admitted network's part in the feasibility stage of the task template with this digest."""
     reports, parts = load_reports(unit, template, NO_TASK), []
     for node, name, _ in _list_members(unit):
@@ -186,11 +195,11 @@ def load_reports(unit: UnitOfWork, spec_digest: str, task: int) -> dict[str, Tas
     return {row.node: row for row in unit.scalars(query)}
 
 
-def redact_part(part: NetworkPartResponse, reader: Principal) -> NetworkPartResponse:
+def redact_part(part: TaskPart, reader: Principal) -> TaskPart:
     """Remove a network's hospitals, its own waits and its reason unless the caller may read them."""
     is_inside = reader.node in (None, part.node)
     if not (is_inside and permissions.may(reader, "list_sites")):
-        part = part.model_copy(update={"hospitals": None, "waits": ()})
+        part = part.model_copy(update={"parts": None, "waits": ()})
     if not (is_inside and permissions.may(reader, "list_comments")):
         part = part.model_copy(update={"reason": None})
     return part
@@ -231,21 +240,22 @@ def _build_part(
     since_unix_s: int | None,
     row: TaskReport | None,
     task: TaskState | None,
-) -> NetworkPartResponse:
+) -> TaskPart:
     report = None if row is None else NetworkTask.model_validate(row.report)
     is_over = task is not None and task.is_over
     is_in_round = task is not None and decision == "ready" and task.rounds_requested > 0
-    hospitals = tuple(
-        HospitalPartResponse(
-            name=hospital,
-            state=derive_state(each.decision, is_in_round=is_in_round, is_over=is_over),
-            obstacle=None if is_over and each.obstacle != "undelivered" else each.obstacle,
-            since_unix_s=each.since_unix_s,
+    hospitals = []
+    for hospital, own in sorted(report.hospitals.items() if report else ()):
+        shown = (
+            own.model_copy(update={"obstacle": None}) if is_over and own.obstacle != "undelivered" else own
         )
-        for hospital, each in sorted(report.hospitals.items() if report else ())
-    )
+        hospitals.append(
+            TaskPart.from_participation(hospital, shown, is_in_round=is_in_round, is_over=is_over)
+        )
     reported = report.waits if report else ()
     waits = reported if not is_over or any(each.cause == "undelivered" for each in reported) else ()
-    return NetworkPartResponse(
-        node=node, name=name, decision=decision, since_unix_s=since_unix_s, hospitals=hospitals, waits=waits
+    # After the end, it must still show which networks never signed.
+    state = derive_state(decision, is_in_round=is_in_round, is_over=is_over and decision == "ready")
+    return TaskPart(
+        name=name, node=node, state=state, since_unix_s=since_unix_s, waits=waits, parts=hospitals
     )

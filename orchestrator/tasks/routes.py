@@ -9,7 +9,8 @@ from collegium.common.web.pagination import PagingDep
 from collegium.common.web.preconditions import entity_tag
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
-from contracts.api.tasks import ApprovalResponse, ImprovementResponse, LifecycleResponse, TaskResponse
+from contracts.api.lifecycle import TaskStatus
+from contracts.api.tasks import ApprovalResponse, ImprovementResponse, TaskResponse
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.chain.projection.lookups import require_task
@@ -17,7 +18,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.versions import compute_task_version
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.tasks.lifecycle import build_lifecycle
+from orchestrator.tasks.lifecycle import load_status
 from orchestrator.tasks.responses import (
     build_improvement_responses,
     build_task_response,
@@ -50,7 +51,7 @@ def get_task(task: TaskInPath, services: ServicesDep, response: Response) -> Tas
 
 
 @router.get("/{task}/lifecycle")
-def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: Caller) -> LifecycleResponse:
+def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: Caller) -> TaskStatus:
     """Get for whom a task waits, why and since when, and each network's and hospital's part in it.
 
     Operators see only the hospitals of their own network.
@@ -58,7 +59,7 @@ def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: Caller) -> Li
     with services.database.read() as unit:
         unit[ProjectionRepository].preload()
         unit[NameRepository].preload()
-        return build_lifecycle(unit, require_task(unit, task), caller, services.clock.now_unix_s())
+        return load_status(unit, require_task(unit, task), caller, services.clock.now_unix_s())
 
 
 @router.get("/{task}/improvements")

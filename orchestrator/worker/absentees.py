@@ -5,9 +5,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from collegium.common.system.clock import has_elapsed
-from contracts.api.lifecycle import NetworkTask
+from contracts.api.lifecycle import AbsenceCause, NetworkTask
 from contracts.protocol import settlement
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import Terms
 from orchestrator.chain.outbox.queries import OutboxRepository
@@ -44,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class _Absence:
-    reason: AbsenceReason
+    reason: AbsenceCause
     since_unix_s: int
 
 
@@ -123,17 +122,17 @@ def _plan(state: RoundState) -> PlannedCall:
 
 def _find_absent(
     unit: UnitOfWork, task: TaskState, state: RoundState, readiness: Readiness, now_unix_s: int
-) -> Iterator[tuple[str, AbsenceReason]]:
+) -> Iterator[tuple[str, AbsenceCause]]:
     reports = load_reports(unit, task.terms.spec_digest, task.task)
     for node in state.seats:
         if not readiness.is_online(node):
-            yield node, AbsenceReason.NOT_CONNECTED
+            yield node, "not_connected"
         elif node not in task.approved:
-            yield node, AbsenceReason.NOT_APPROVED
+            yield node, "not_approved"
         elif node in reports and _lacks_hospitals(NetworkTask.model_validate(reports[node].report)):
             contact = unit.get(Contact, node)
             if contact is not None and now_unix_s < contact.last_contact_unix_s + MAX_REPORT_AGE_S:
-                yield node, AbsenceReason.HOSPITALS_UNAVAILABLE
+                yield node, "hospitals_unavailable"
 
 
 def _lacks_hospitals(report: NetworkTask) -> bool:
@@ -151,7 +150,7 @@ def _awaits_only_absent(state: RoundState, absences: Mapping[str, _Absence], now
         for node, each in absences.items()
         if has_elapsed(GRACE_S, each.since_unix_s, now_unix_s)
         # A connected node reveals its vote even without its hospitals, or after a revocation.
-        if state.phase in HOSPITAL_PHASES or each.reason is AbsenceReason.NOT_CONNECTED
+        if state.phase in HOSPITAL_PHASES or each.reason == "not_connected"
     }
     # The hub opens the proposals itself.
     awaited = () if state.phase is Phase.OPENING else list_awaited(state)

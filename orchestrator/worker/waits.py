@@ -10,9 +10,15 @@ from dataclasses import dataclass, field
 from sqlalchemy import select
 
 from collegium.common.system.clock import has_elapsed
-from contracts.api.lifecycle import EXPECTED_CAUSES, NetworkTask, Party, Wait, WaitCause
-from contracts.api.tasks import NetworkPartResponse
-from contracts.protocol.absence import AbsenceReason
+from contracts.api.lifecycle import (
+    EXPECTED_CAUSES,
+    AbsenceCause,
+    NetworkTask,
+    Party,
+    TaskPart,
+    Wait,
+    WaitCause,
+)
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -35,15 +41,16 @@ OVERDUE_S = 45
 HOSPITAL_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 """The phases in which a node needs its hospitals."""
 
-_ABSENCE_CAUSES: dict[str, WaitCause | None] = {
-    AbsenceReason.NO_REPLY: None,
-    AbsenceReason.NOT_CONNECTED: "not_connected",
-    AbsenceReason.HOSPITALS_UNAVAILABLE: "too_few_hospitals",
-    AbsenceReason.POLICY_REFUSED: "policy_refused",
-    AbsenceReason.NOT_APPROVED: "refused",
-    AbsenceReason.REFUSED: "refused",
-    AbsenceReason.TOO_LATE: "overdue",
+_REPORTED_CAUSES: dict[AbsenceCause, WaitCause | None] = {
+    "no_reply": None,
+    "not_connected": "not_connected",
+    "hospitals_unavailable": "too_few_hospitals",
+    "policy_refused": "policy_refused",
+    "not_approved": "refused",
+    "refused": "refused",
+    "too_late": "overdue",
 }
+"""A task's waits reach other networks' hospitals, so they give only the general cause of an absence."""
 
 logger = logging.getLogger(__name__)
 
@@ -144,7 +151,7 @@ class WaitTracker:
         for task in tasks:
             state = rounds.get(task.task)
             found = [_Found("chain", "not_connected")] if is_chain_down else []
-            found += _find_obstacles(unit, task, state, readiness, seats.get(task.task), now_unix_s)
+            found += _find_waits(unit, task, state, readiness, seats.get(task.task), now_unix_s)
             is_networks_turn = state and list_awaited(state) and now_unix_s <= state.deadline_unix_s
             if is_chain_down or is_networks_turn or (found and state is None):
                 self._idle.pop(task.task, None)
@@ -174,7 +181,7 @@ class WaitTracker:
             yield _Found(party, "overdue", since_unix_s=since_unix_s)
 
 
-def _find_obstacles(
+def _find_waits(
     unit: UnitOfWork,
     task: TaskState,
     state: RoundState | None,
@@ -193,14 +200,14 @@ def _find_obstacles(
     if not readiness.has_gas:
         yield _Found("hub", "no_gas")
     if state is not None:
-        yield from _find_round_obstacles(unit, task, state, readiness)
+        yield from _find_round_waits(unit, task, state, readiness)
         return
     if now_unix_s < task.terms.not_before_unix_s:
         yield _Found("council", "scheduled")
     yield from _find_missing_seats(unit, task, readiness, seats, now_unix_s)
 
 
-def _find_round_obstacles(
+def _find_round_waits(
     unit: UnitOfWork, task: TaskState, state: RoundState, readiness: Readiness
 ) -> Iterator[_Found]:
     """Yield why the networks that the current phase waits for are not working."""
@@ -218,13 +225,13 @@ def _find_round_obstacles(
         if cause is None and node in reports:
             cause = find_reported_cause(NetworkTask.model_validate(reports[node].report))
         if cause is None and node in reasons:
-            cause = _ABSENCE_CAUSES.get(reasons[node], "failed")
+            cause = _REPORTED_CAUSES.get(reasons[node], "failed")
         if cause is not None:
             yield _Found("network", cause, node)
 
 
 def _find_own_cause(waits: Iterable[Wait]) -> WaitCause | None:
-    """Return the obstacle that a network reports about itself. Those of its hospitals are not passed on."""
+    """Return the cause that a network reports about itself. Those of its hospitals are not passed on."""
     for each in waits:
         if each.party == "network" and each.cause not in (*EXPECTED_CAUSES, "decision"):
             return each.cause
@@ -254,28 +261,30 @@ def _find_missing_seats(
     able = {each.group for each in signed if causes[each.node] is None}
     if len(able) >= task.terms.min_seats:
         return
-    parts = [each for each in load_parts(unit, task) if nodes[each.node].group not in able]
-    willing = {nodes[each.node].group for each in parts if _find_refusal(each) is None}
+    parts = {
+        each.node: each for each in load_parts(unit, task) if each.node and nodes[each.node].group not in able
+    }
+    willing = {nodes[node].group for node, part in parts.items() if _find_refusal(part) is None}
     is_impossible = len(able) + len(willing) < task.terms.min_seats
     if is_impossible:
         yield _Found("council", "too_few_networks")
-    for part in parts:
+    for node, part in parts.items():
         if refusal := _find_refusal(part):
             if is_impossible:
-                yield _Found("network", refusal, part.node)
-        elif part.decision == "offered":
-            yield _Found("network", "decision", part.node)
-        elif cause := causes.get(part.node):
-            yield _Found("network", cause, part.node)
-        elif not readiness.is_online(part.node):
-            yield _Found("network", "not_connected", part.node)
+                yield _Found("network", refusal, node)
+        elif part.state == "offered":
+            yield _Found("network", "decision", node)
+        elif cause := causes.get(node):
+            yield _Found("network", cause, node)
+        elif not readiness.is_online(node):
+            yield _Found("network", "not_connected", node)
         else:
-            yield _Found("network", _find_unsigned_cause(part), part.node)
+            yield _Found("network", _find_unsigned_cause(part), node)
 
 
-def _find_refusal(part: NetworkPartResponse) -> WaitCause | None:
+def _find_refusal(part: TaskPart) -> WaitCause | None:
     """Return whose refusal keeps a network out of a task: its operator's, or its hospitals'."""
-    if part.decision == "refused":
+    if part.state == "refused":
         return "refused"
     return "hospitals_refused" if _find_own_cause(part.waits) == "hospitals_refused" else None
 
@@ -298,11 +307,11 @@ def _find_signed_cause(
     return None
 
 
-def _find_unsigned_cause(part: NetworkPartResponse) -> WaitCause:
+def _find_unsigned_cause(part: TaskPart) -> WaitCause:
     """Return why a network whose operator has approved has no approval on chain."""
     if cause := _find_own_cause(part.waits):
         return cause
     is_signing = any((each.party, each.cause) == ("network", "working") for each in part.waits)
-    states = {each.state for each in part.hospitals or ()} - {"refused"}
+    states = {each.state for each in part.parts or ()} - {"refused"}
     is_ready = states == {"ready"} and not any(each.party == "hospital" for each in part.waits)
     return "working" if is_signing or is_ready else "hospitals_not_ready"

@@ -172,7 +172,7 @@ def _watch(hub: Consortium, rig: FlowerRig, memory: _MemoryPeaks) -> Any:
     deadline_s = time.monotonic() + PHASE_S
     while (state := hub.get(_ROUND)) is None or state["phase"] not in ("final", "rejected", "aborted"):
         absences = hub.get(f"{_ROUND}/absences")["items"] if state else []
-        if any(each["reason"] != "not_connected" for each in absences) or time.monotonic() > deadline_s:
+        if any(each["cause"] != "not_connected" for each in absences) or time.monotonic() > deadline_s:
             logs = "\n".join(rig.read_log(name)[-3000:] for name in rig.daemons)
             raise RuntimeError(f"the round failed or did not finish in time: {absences}\n{logs}")
         memory.sample_for_a_second()

@@ -73,7 +73,7 @@ def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs:
     expect_text(page, "Tells a label from the last letter of a text")
     wait_for_text(page, message("event-round-closed-final", round=1))
     read_until(run.output, "Ctrl-C")
-    expect_text(page, message("summary-no-alerts"))
+    expect_text(page, message("summary-no-waits"))
     follow(page, "last-letter")
     expect(page.locator("[data-summary=summary-task-loss]")).to_be_visible()
     follow(page, "Round 1")

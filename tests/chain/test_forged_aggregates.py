@@ -18,7 +18,7 @@ from tests.support.task_specs import changed
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.errors import AggregateMismatchError
 from tier_global.node.database import NodeDatabase
-from tier_global.node.status import find_alerts
+from tier_global.node.status import find_forged_rounds
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.exchange import AttestRequest, TrainRequest
 
@@ -44,10 +44,10 @@ def forge(consortium: Consortium, number: int, digest: str) -> None:
     consortium.await_phase(number, Phase.FINAL)
 
 
-def list_alerts(consortium: Consortium, node: str) -> list[int]:
+def list_forged(consortium: Consortium, node: str) -> list[int]:
     chain = JsonRpcChainView(consortium.world.anvil.rpc_url, consortium.world.deployment)
     with NodeDatabase(consortium.folder / node / "node.sqlite") as database:
-        return [each.round for each in find_alerts(chain, database)]
+        return [each.round for each in find_forged_rounds(chain, database)]
 
 
 def test_everyone_stops_at_a_forged_model_and_resumes_once_it_is_voided(consortium: Consortium) -> None:
@@ -60,16 +60,16 @@ def test_everyone_stops_at_a_forged_model_and_resumes_once_it_is_voided(consorti
     consortium.await_phase(3, Phase.TRAINING)
     shutil.rmtree(consortium.folder / newcomer)
 
-    assert list_alerts(consortium, honest) == [2]
+    assert list_forged(consortium, honest) == [2]
     for node in (honest, newcomer) * 2:
         assert consortium.send(node, TrainRequest, 3).code == "aggregate_mismatch"
-        assert list_alerts(consortium, node) == [2]
+        assert list_forged(consortium, node) == [2]
     with pytest.raises(AggregateMismatchError):
         AggregatePublisher(api, consortium.folder / "coordinator", Clock()).store(api.round(TASK, 3))
     assert api.aggregate_checks(TASK).forged_round == 2
 
     world.execute_action(VoidRound(task=TASK, round=2))
-    assert list_alerts(consortium, honest) == []
+    assert list_forged(consortium, honest) == []
     consortium.play(4)
 
     assert api.aggregate_checks(TASK).model_dump() == {"forged_round": None, "unchecked_rounds": ()}
@@ -87,5 +87,5 @@ def test_node_that_cannot_check_its_parent_does_not_train(consortium: Consortium
     consortium.await_phase(2, Phase.TRAINING)
 
     assert consortium.send(newcomer, TrainRequest, 2).code == "hub_unavailable"
-    assert list_alerts(consortium, newcomer) == []
+    assert list_forged(consortium, newcomer) == []
     consortium.ask(voter, TrainRequest, 2)

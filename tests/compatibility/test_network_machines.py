@@ -280,7 +280,12 @@ def test_invite_to_round_works_after_moving_the_folders(
     (offered,) = at_site.data("hospital", "tasks")["tasks"]
     at_site.collegium("hospital", "waive", "default", "--yes")
     at_site.collegium(
-        "hospital", "approve", offered["digest"], "--dataset=default", "--accept-weights=base-model", "--yes"
+        "hospital",
+        "approve",
+        offered["spec_digest"],
+        "--dataset=default",
+        "--accept-weights=base-model",
+        "--yes",
     )
     output = at_node.collegium(*approve, exit_code=3)
     assert re.search("FAILED nord:.*hospital fetch-model", output)

@@ -125,7 +125,7 @@ def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
     def fetch(machine: Machine) -> None:
         (task,) = wait_for(machine, "tasks", '.items[0].state == "finished"')["items"]
         machine.follow(PAGE["fetch"])
-        delivered = wait_for(machine, f"tasks/{task['digest']}/model", ".digest")
+        delivered = wait_for(machine, f"tasks/{task['spec_digest']}/model", ".digest")
         assert file_digest(machine.file("/root/model/adapter.safetensors")) == delivered["digest"]
 
     at_both(pilot, fetch)

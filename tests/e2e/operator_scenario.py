@@ -152,7 +152,7 @@ def renew_key(operators: Operators) -> None:
 def take_part(operators: Operators, hub: LocalHub) -> None:
     wait_until(lambda: operators.step("pending")["items"])
     (pending,) = operators.step("pending")["items"]
-    assert operators.step("review", DIGEST=pending["digest"])["state"] == "offered"
+    assert operators.step("review", DIGEST=pending["spec_digest"])["state"] == "offered"
     assert operators.step("waive", DISCLOSURE=operators.step("disclosure")["disclosure_digest"])["is_waived"]
     operators.job("hospital approves")
     write_notes(operators.folder)

@@ -22,7 +22,7 @@ from deploy.node.operations import Node
 from tests.support.deployed import create_installed_consortium
 from tests.support.kind_data import make_table, write_rows
 from tier_local.hospital.operations import Hospital
-from tier_local.hospital.tasks import TaskSummary
+from tier_local.hospital.tasks import HospitalTask
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800), pytest.mark.usefixtures("no_memory_limit")]
@@ -58,8 +58,8 @@ class Parties:
     def wait_for(self, what: str, condition: Callable[[], Any]) -> None:
         self.hub.supervisor.wait_for(condition, what, TIMEOUT_S)
 
-    def find_task(self, site: str, digest: str) -> TaskSummary | None:
-        return next((each for each in self.hospitals[site].list_tasks() if each.digest == digest), None)
+    def find_task(self, site: str, digest: str) -> HospitalTask | None:
+        return next((each for each in self.hospitals[site].list_tasks() if each.spec_digest == digest), None)
 
     def wait_for_states(self, digest: str, expected: dict[str, str]) -> None:
         """Wait until the hospitals, their nodes and the hub all show these states of task 1."""
@@ -67,13 +67,13 @@ class Parties:
         def agree() -> bool:
             own = {site: task.state for site in SITES if (task := self.find_task(site, digest))}
             nodes = {
-                each.name: each.state for node in self.nodes.values() for each in node.read_task(1).hospitals
+                each.name: each.state for node in self.nodes.values() for each in node.read_task(1).parts
             }
-            networks = self.hub.client.lifecycle(1).networks
+            networks = self.hub.client.lifecycle(1).parts
             return (
                 own
                 == nodes
-                == {site.name: site.state for each in networks for site in each.hospitals}
+                == {site.name: site.state for each in networks for site in each.parts}
                 == expected
             )
 
@@ -84,7 +84,7 @@ class Parties:
         network = site[:-2]
 
         def agree() -> bool:
-            (at_hub,) = (each for each in self.hub.client.lifecycle(1).networks if each.name == network)
+            (at_hub,) = (each for each in self.hub.client.lifecycle(1).parts if each.name == network)
             own, *others = (
                 [each for each in view.waits if (each.party, each.name, each.cause) == expected]
                 for view in (self.find_task(site, digest), self.nodes[network].read_task(1), at_hub)
@@ -158,7 +158,7 @@ def play_further_task(parties: Parties, folder: Path) -> int:
         keys = f"--deployment={layout.deployment}", f"--key-file={layout.council_key(member)}"
         run_command("council", "approve", action["action"], *keys, "--yes")
 
-    def find_offer(site: str) -> TaskSummary | None:
+    def find_offer(site: str) -> HospitalTask | None:
         return next((each for each in parties.hospitals[site].list_tasks() if each.task == 2), None)
 
     parties.wait_for("the offers", lambda: all(map(find_offer, SITES)))
@@ -168,11 +168,13 @@ def play_further_task(parties: Parties, folder: Path) -> int:
     for seed, site in enumerate(SITES, 10):
         next(steps)
         export = write_rows(folder / f"{site}.jsonl", make_table(600, seed))
-        parties.run(site, "approve", find_offer(site).digest, "--dataset=new", f"--records={export}", "--yes")
+        parties.run(
+            site, "approve", find_offer(site).spec_digest, "--dataset=new", f"--records={export}", "--yes"
+        )
 
     parties.wait_for("the task's end", lambda: all(find_offer(site).state == "finished" for site in SITES))
     for site, hospital in parties.hospitals.items():
-        spec = hospital.find_offer(find_offer(site).digest)
+        spec = hospital.find_offer(find_offer(site).spec_digest)
         assert "adapter" in parties.list_sent(site, spec.digest)
         parties.wait_for("the model", partial(has_final_model, hospital, spec))
         next(steps)
@@ -232,7 +234,7 @@ def resume_after_the_end(parties: Parties, spec: TaskSpec) -> None:
     parties.run(PAUSER, "resume")
     parties.wait_for("the late model", partial(has_final_model, hospital, spec))
     assert hospital.describe_final_model(spec).digest == client.task(1).parent_digest
-    parties.wait_for("the wait to end", lambda: not any(each.waits for each in client.lifecycle(1).networks))
+    parties.wait_for("the wait to end", lambda: not any(each.waits for each in client.lifecycle(1).parts))
     parties.run("south", "validate", "1", "--repeat")
     assert client.validation(1).sites == 3
 
@@ -240,7 +242,7 @@ def resume_after_the_end(parties: Parties, spec: TaskSpec) -> None:
 def wait_for_the_last_decision(parties: Parties, digest: str) -> None:
     parties.wait_for("the ready network to sign", lambda: len(parties.hub.client.task(1).approved) == 1)
     parties.wait_for_states(digest, dict.fromkeys(SITES, "ready") | {REFUSER: "offered"})
-    since_unix_s = parties.find_task(REFUSER, digest).since_unix_s
+    since_unix_s = parties.find_task(REFUSER, digest).parts[0].since_unix_s
     expected = Wait(party="hospital", name=REFUSER, cause="decision", since_unix_s=since_unix_s)
     parties.wait_for(
         "the neighbour to show the wait", lambda: expected in parties.find_task("north-1", digest).waits

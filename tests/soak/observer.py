@@ -74,13 +74,13 @@ class Observer:
         if api == HUB or api.startswith("node-"):
             return self._get(api, f"tasks/{study.number}/lifecycle")
         page = self._get(api, "tasks")
-        return page and next(each for each in page["items"] if each["digest"] == study.built.spec.digest)
+        return page and next(each for each in page["items"] if each["spec_digest"] == study.built.spec.digest)
 
     def read_waits(self, api: str, study: Study) -> list[Wait] | None:
         """Return what a task waits for according to one party, or None if its API is down."""
         if (task := self.read_task(api, study)) is None:
             return None
-        parts = (task, *task.get("networks", ()))
+        parts = (task, *(task["parts"] if api == HUB else ()))
         return [Wait.model_validate(each) for part in parts for each in part.get("waits", ())]
 
     def _judge(self, study: Study, progress: Progress) -> None:

@@ -24,11 +24,11 @@ from safetensors.numpy import load
 from collegium.common.hub_errors import HubRejectedError
 from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
+from contracts.api.lifecycle import AbsenceCause, DetailedWait
 from contracts.api.rounds import AggregateChecksResponse, RoundResponse
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.protocol import settlement
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Commit, Domain, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, Standing, is_majority, sort_addresses
@@ -58,7 +58,6 @@ from tier_global.node.inner import EvaluationResult, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.checks import HOLD_S
 from tier_global.rounds.exchange import Reply, Request, RoundMessage
-from tier_global.rounds.hub_client import NodeAbsence
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import KeySigner
 
@@ -345,7 +344,7 @@ class SimHub:
         self.submitted: list[Proposal | Opening | Commit | Reveal | Attestation] = []
         self.held: dict[str, Opening] = {}
         """The openings that the hub holds, and submits for the nodes."""
-        self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
+        self.absences: dict[Phase, dict[str, AbsenceCause]] = {}
         self.aggregates: dict[int, str] = {}
         self.grants = chain.grants
         self._numbers = count()
@@ -421,9 +420,9 @@ class SimHub:
         self.chain.attestations[attestation.node] = attestation
 
     def report_absences(
-        self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[DetailedWait]
     ) -> None:
-        self.absences[phase] = {note.node: note.reason for note in notes}
+        self.absences[phase] = {note.node: note.cause for note in notes}
 
     def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
         self.aggregates[round_number] = digest

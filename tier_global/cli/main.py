@@ -139,7 +139,7 @@ def status(config: ConfigOption = None) -> CommandResult:
             f"allowed: {', '.join(node_status.allowed_bundles)}"
             for refused in node_status.refused_bundles
         ),
-        *(f"ALERT ({alert.code}): {alert.message}" for alert in node_status.alerts or ()),
+        *(f"FORGED: {wait.detail}" for wait in node_status.waits or ()),
     ]
     return CommandResult(node_status.model_dump(mode="json"), "\n".join(lines))
 

@@ -21,8 +21,8 @@ from pathlib import Path
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from collegium.common.system.clock import Clock
 from collegium.common.system.retry import Backoff
+from contracts.api.lifecycle import parse_absence_cause
 from contracts.api.rounds import RoundResponse
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
 from contracts.protocol.phase import Phase
 from tier_global.coordinator.aggregates import AggregatePublisher
@@ -326,7 +326,7 @@ class Coordinator:
         match delivery.reply:
             case None:
                 log.warning("%s: %s failed: %s", pending.stage, pending.node, delivery.failure)
-                self._absences.record(pending.node, STAGE_PHASES[pending.stage], AbsenceReason.NODE_FAILED)
+                self._absences.record(pending.node, STAGE_PHASES[pending.stage], "node_failed")
                 self._back_off(key)
             case RefusalReply(code=code, reason=reason):
                 log.warning("%s: %s refused (%s): %s", pending.stage, pending.node, code, reason)
@@ -349,7 +349,7 @@ class Coordinator:
             # The node's grant may have expired, or be unknown to a hub restored from a backup.
             self._grants.pop(node, None)
             self._aggregates.recheck_parent()
-        self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.from_code(code))
+        self._absences.record(node, STAGE_PHASES[stage], parse_absence_cause(code))
         # If a verified node denies its role, its view of the chain is behind ours. "too_late" is final only
         # near the deadline; earlier it indicates a wrong clock.
         is_early = code == "too_late" and self._left_s() > DELIVERY_MARGIN_S

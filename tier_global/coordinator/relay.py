@@ -12,7 +12,6 @@ from collegium.common.system.clock import Clock
 from collegium.common.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessageError, ProtocolError
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
 from tier_global.coordinator.reply_checks import check_reply
 from tier_global.coordinator.reporters import AbsenceReporter
@@ -163,7 +162,7 @@ class Relay:
                 self._backoff.record_failure((node, stage))
             else:
                 self._refused.add((node, stage))
-            self.absences.record(node, STAGE_PHASES[stage], AbsenceReason.REPLY_REJECTED)
+            self.absences.record(node, STAGE_PHASES[stage], "reply_rejected")
         else:
             log.info("%s: the reply of %s was submitted", stage, node)
             self._submitted[node, stage] = (entry, self.clock.monotonic_s())

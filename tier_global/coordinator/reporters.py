@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from collegium.common.system.clock import Clock
+from contracts.api.lifecycle import AbsenceCause, DetailedWait
 from contracts.api.rounds import RoundResponse
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
-from tier_global.rounds.hub_client import HttpHub, NodeAbsence
+from tier_global.rounds.hub_client import HttpHub
 
 REPORT_INTERVAL_S = 15.0
 """Delay before the first report of a phase, and minimum time between reports."""
@@ -25,13 +25,13 @@ class AbsenceReporter:
     def __init__(self, hub: HttpHub, clock: Clock) -> None:
         self._hub = hub
         self._clock = clock
-        self._reasons: dict[tuple[str, Phase], AbsenceReason] = {}
+        self._reasons: dict[tuple[str, Phase], AbsenceCause] = {}
         self._phase: Phase | None = None
-        self._since_unix_s: dict[tuple[str, AbsenceReason], int] = {}
-        self._reported: dict[str, AbsenceReason] = {}
+        self._since_unix_s: dict[tuple[str, AbsenceCause], int] = {}
+        self._reported: dict[str, AbsenceCause] = {}
         self._next_report_s = 0.0
 
-    def record(self, node: str, phase: Phase, reason: AbsenceReason) -> None:
+    def record(self, node: str, phase: Phase, reason: AbsenceCause) -> None:
         """Remember in memory why a node has not replied in a phase, for the next report to the hub.
 
         Args:
@@ -65,7 +65,9 @@ class AbsenceReporter:
             return
         self._next_report_s = now_s + REPORT_INTERVAL_S
         notes = [
-            NodeAbsence(node=node, reason=reason, since_unix_s=self._since_unix_s[node, reason])
+            DetailedWait(
+                party="network", node=node, cause=reason, since_unix_s=self._since_unix_s[node, reason]
+            )
             for node, reason in found.items()
         ]
         try:
@@ -75,8 +77,8 @@ class AbsenceReporter:
         else:
             self._reported = found
 
-    def _reason(self, node: str, phase: Phase, is_connected: bool) -> AbsenceReason:
+    def _reason(self, node: str, phase: Phase, is_connected: bool) -> AbsenceCause:
         recorded = self._reasons.get((node, phase))
-        if recorded is not None and (is_connected or recorded is not AbsenceReason.NODE_FAILED):
+        if recorded is not None and (is_connected or recorded != "node_failed"):
             return recorded
-        return AbsenceReason.NO_REPLY if is_connected else AbsenceReason.NOT_CONNECTED
+        return "no_reply" if is_connected else "not_connected"

@@ -187,7 +187,7 @@ class TaskTracker:
             self._hub_waits[task] = [self._build_wait("hub", "working")]
             return
         self._hub_waits[task], address = found.waits, self._config.address
-        own = next((each for each in found.networks if each.node == address), None)
+        own = next((each for each in found.parts if each.node == address), None)
         # Only a refusal has a reason.
         if own is None or not own.reason or own.since_unix_s is None or address in view.approved:
             return

@@ -16,7 +16,8 @@ from contracts.api.lifecycle import (
     NetworkTask,
     Offer,
     Participation,
-    TaskState,
+    TaskPart,
+    TaskStatus,
     Wait,
     WaitCause,
     derive_state,
@@ -55,9 +56,33 @@ class TrackedTask(BaseModel):
         """The task's number, or the template's digest."""
         return self.offer.spec_digest if self.offer.task is None else self.offer.task
 
-    def derive_state(self, decision: Decision) -> TaskState:
-        """Return the task's state at the network, or at one of its hospitals, given that party's decision."""
-        return derive_state(decision, is_in_round=self.offer.round > 0, is_over=self.offer.is_over)
+    def to_status(self, network: str | None, outage: Wait | None) -> TaskStatus:
+        """Return the task's status.
+
+        Args:
+            network: The network's name.
+            outage: The wait for the node itself, if it has stopped updating its tasks.
+        """
+        offer, waits = self.offer, self.offer.waits
+        undelivered = [each for each in waits if each.cause == "undelivered"]
+        if outage and (undelivered or not offer.is_over):
+            waits = (*undelivered, outage)
+        state = derive_state(self.decision, is_in_round=offer.round > 0, is_over=offer.is_over)
+        return TaskStatus(
+            party="network",
+            party_name=network,
+            task=offer.task,
+            name=self.name,
+            spec_digest=offer.spec_digest,
+            is_feasibility=offer.task is None,
+            state=state,
+            round=offer.round if state == "in_round" else None,
+            waits=waits,
+            parts=[
+                TaskPart.from_participation(name, own, is_in_round=offer.round > 0, is_over=offer.is_over)
+                for name, own in self.hospitals.items()
+            ],
+        )
 
     def to_report(self) -> NetworkTask:
         """Return the part that the hub gets."""

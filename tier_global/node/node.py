@@ -21,10 +21,10 @@ from secrets import token_bytes
 import collegium
 from collegium.common.hub_errors import HubError
 from collegium.common.system.clock import Clock
+from contracts.api.lifecycle import parse_absence_cause
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.job import CANCEL_FILE, PARENT, Job, JobFiles, JobKind
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Attestation, Opening, Reveal
 from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
@@ -167,7 +167,7 @@ class Node:
             "%s, round %d of task %d, refused (%s): %s", stage, request.round, request.task, code, detail
         )
         # Store only the node's own failures, not invalid requests.
-        if AbsenceReason.from_code(code) is not AbsenceReason.REFUSED:
+        if parse_absence_cause(code) != "refused":
             with _ignore_database_errors():
                 self.database.record_failure(request.task, request.round, stage, code, detail)
         return RefusalReply(task=request.task, round=request.round, code=code, reason=reason[:500])

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from pydantic import BaseModel, ConfigDict
 
+from contracts.api.lifecycle import DetailedWait
 from contracts.digests import Digest
 from contracts.protocol.messages import Address
 from contracts.protocol.views import NodeView
@@ -15,27 +16,16 @@ from tier_global.node.lineage import Lineage
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 
-class NodeAlert(BaseModel):
-    """Why the node has stopped working on a task. ``message`` includes the remedy."""
-
-    model_config = ConfigDict(frozen=True)
-
-    task: int
-    round: int
-    code: str
-    message: str
-
-
 class NodeStatus(BaseModel):
-    """A node's identity, its registration on chain, its alerts, and its history, oldest entries first."""
+    """A node's identity, its registration on chain, its waits, and its history, oldest entries first."""
 
     model_config = ConfigDict(frozen=True)
 
     address: Address
     signer: Address
     on_chain: str
-    alerts: tuple[NodeAlert, ...] | None
-    """None if the chain cannot be read."""
+    waits: tuple[DetailedWait, ...] | None
+    """The forged rounds, whose tasks the node no longer works on. None if the chain cannot be read."""
     replies: tuple[ReplySummary, ...]
     failures: tuple[FailureSummary, ...]
     allowed_bundles: tuple[Digest, ...]
@@ -55,14 +45,14 @@ def read_status(config: NodeConfig) -> NodeStatus:
         try:
             chain = connect_chain(config)
             on_chain = _describe_registration(chain.node(config.address), signer)
-            alerts = tuple(find_alerts(chain, database))
+            waits = tuple(find_forged_rounds(chain, database))
         except ChainUnavailableError as error:
-            on_chain, alerts = f"unknown: {error}", None
+            on_chain, waits = f"unknown: {error}", None
     return NodeStatus(
         address=config.address,
         signer=signer,
         on_chain=on_chain,
-        alerts=alerts,
+        waits=waits,
         replies=tuple(replies),
         failures=tuple(failures),
         allowed_bundles=config.allowed_bundles,
@@ -70,13 +60,13 @@ def read_status(config: NodeConfig) -> NodeStatus:
     )
 
 
-def find_alerts(chain: JsonRpcChainView, database: NodeDatabase) -> Iterator[NodeAlert]:
-    """Yield an alert for each task whose model on chain differs from the one that the node computed."""
+def find_forged_rounds(chain: JsonRpcChainView, database: NodeDatabase) -> Iterator[DetailedWait]:
+    """Yield a wait for each task whose model on chain differs from the one that the node computed."""
     # The node computes nothing after a forged round, so only the last one can differ.
     for task, number in database.last_aggregated_rounds().items():
         if Lineage(task, chain, database).is_forged(number, chain.round(task, number)):
-            error = AggregateMismatchError(task, number)
-            yield NodeAlert(task=task, round=number, code=error.code, message=str(error))
+            detail = str(AggregateMismatchError(task, number))
+            yield DetailedWait(party="council", cause="forged", task=task, round=number, detail=detail)
 
 
 def _describe_registration(view: NodeView, signer: str) -> str:

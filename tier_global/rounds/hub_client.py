@@ -7,7 +7,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import httpx
-from pydantic import BaseModel, ConfigDict
 
 from collegium.client import artifacts
 from collegium.client.api import Client
@@ -15,17 +14,15 @@ from collegium.client.session import Session, parse_response
 from collegium.common.http.deadline import deadline
 from collegium.common.hub_errors import HubError, HubRejectedError
 from contracts.api.enrolment import EnrolmentResponse
+from contracts.api.lifecycle import DetailedWait
 from contracts.api.nodes import SignatureCheckResponse
 from contracts.api.rounds import AggregateChecksResponse, GrantResponse, RoundResponse
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import (
-    Address,
     Approval,
     Enrolment,
     Opening,
     Revocation,
     Rotation,
-    UnixSeconds,
 )
 from contracts.protocol.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
@@ -39,16 +36,6 @@ _UPLOAD_TIMEOUT_S = 120.0
 _MIN_CACHE_BYTES_PER_S = 2e6
 
 log = logging.getLogger("collegium.node")
-
-
-class NodeAbsence(BaseModel):
-    """Why a node has not replied, and since when."""
-
-    model_config = ConfigDict(frozen=True)
-
-    node: Address
-    reason: AbsenceReason
-    since_unix_s: UnixSeconds
 
 
 class HttpStore:
@@ -173,7 +160,7 @@ class HttpHub(HttpStore):
         return parse_response(GrantResponse, response).secret
 
     def report_absences(
-        self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[DetailedWait]
     ) -> None:
         """Report why nodes have not submitted anything in a phase, replacing the previous report.
 

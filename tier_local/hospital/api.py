@@ -55,20 +55,19 @@ from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.files import mmap_file
 from tier_local.hospital import console
 from tier_local.hospital.datasets import Registration, Waiver
-from tier_local.hospital.news import list_task_news
 from tier_local.hospital.operations import (
     EXPORT_FILE,
     DatasetSummary,
     FinalModel,
     Hospital,
     HospitalStatus,
+    OfferReview,
     PluginSummary,
-    TaskReview,
     Withdrawal,
     hash_policy,
 )
 from tier_local.hospital.pause import pause_site, resume_site
-from tier_local.hospital.tasks import TaskSummary
+from tier_local.hospital.tasks import HospitalTask
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.data.records import InvalidRecordError, parse_record
 from tier_local.learning.evaluation.results import Evaluation
@@ -238,13 +237,13 @@ def resume(hospital: HospitalDep) -> HospitalStatus:
 
 
 @read_or_review.get("/v1/tasks")
-def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[TaskSummary]:
+def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[HospitalTask]:
     """List the offered and the approved tasks, with their state and for whom they wait."""
     return paging.by_position(hospital.list_tasks())
 
 
 @read_or_review.get("/v1/tasks/{digest}")
-def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskReview:
+def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> OfferReview:
     """Describe what an offered task would do with the records, and its risks.
 
     With the parameters of an approval, the description includes what that would grant.
@@ -256,7 +255,7 @@ def review_task(spec: OfferDep, grant: GrantDep, hospital: HospitalDep) -> TaskR
 @policy_or_review.put("/v1/tasks/{digest}/approval", openapi_extra=OPTIONAL_FILE_BODY)
 def approve_task(
     spec: OfferDep, grant: GrantDep, initial: InitialAdapterBody, hospital: HospitalDep, context: ContextDep
-) -> TaskReview:
+) -> OfferReview:
     """Grant an offered task some uses of one data set, new or existing. `dataset` is required.
 
     This replaces any earlier approval. A task without differential privacy first needs a waiver. A base
@@ -643,7 +642,7 @@ API = MachineApi(
     _configure,
     Hospital.load,
     _read_health,
-    lambda file: list_task_news(Hospital.load(file)),
+    lambda file: Hospital.load(file).list_tasks(),
     _read_notify_settings,
     has_reviewers=True,
 )

@@ -352,7 +352,10 @@ def approve(
         hospital.fetch_model(spec, None, print_status)
     hospital.approve_task(spec, grant)
     audit_command(hospital.file, f"approve task {spec.digest}: {summarize_grant(grant)}")
-    data = review.model_dump(include={"name", "digest", "warnings"}) | {"grant": grant.model_dump()}
+    data = review.model_dump(include={"name", "warnings"}) | {
+        "digest": spec.digest,
+        "grant": grant.model_dump(),
+    }
     text = f"{review.name} is approved: {spec.digest}.{_restart_hint(settings)}"
     if source is None:
         return CommandResult(data, text)
@@ -428,17 +431,9 @@ def refuse(digest: DigestArgument, hospital: HospitalDep) -> CommandResult:
 @app.result_command("tasks")
 def tasks(hospital: HospitalDep) -> CommandResult:
     """List the offered and the approved tasks, newest first, with their state and for whom they wait."""
-    from contracts.api.lifecycle import format_state, format_wait
-    from tier_local.site.policy.description import summarize_grant
-
-    rows, lines = hospital.list_tasks(), []
-    for row in rows:
-        title = f"{row.name or ''}{' (counts only)' if row.is_feasibility else ''}"
-        lines.append(f"{row.digest}  {title}: {format_state(row.state, row.round, row.obstacle)}")
-        notes = [row.grant and summarize_grant(row.grant), row.remedy, *map(format_wait, row.waits)]
-        lines += (f"  {each}" for each in notes if each)
-    data = {"tasks": [row.model_dump() for row in rows]}
-    return CommandResult(data, "\n".join(lines) or "No task was offered or approved.")
+    found = hospital.list_tasks()
+    text = "\n".join(each.describe() for each in found) or "No task was offered or approved."
+    return CommandResult({"tasks": [each.model_dump() for each in found]}, text)
 
 
 @app.result_command("fetch-model")
@@ -823,7 +818,7 @@ def _find_current_task(hospital: "Hospital") -> "TaskSpec | None":
     """Return the newest open task that is approved but not ready, or else ready, or else undecided."""
     ranks = {"approved": 0, "ready": 1, "in_round": 1, "offered": 2}
     tasks = [each for each in hospital.list_tasks() if each.name is not None and each.state in ranks]
-    return hospital.find_offer(min(tasks, key=lambda each: ranks[each.state]).digest) if tasks else None
+    return hospital.find_offer(min(tasks, key=lambda each: ranks[each.state]).spec_digest) if tasks else None
 
 
 def _find_latest_task(hospital: "Hospital") -> "TaskSpec":

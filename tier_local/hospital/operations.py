@@ -41,7 +41,7 @@ from tier_local.hospital.dataset_fit import (
 )
 from tier_local.hospital.datasets import DatasetProtection, Registration
 from tier_local.hospital.doctor import hospital_checks
-from tier_local.hospital.tasks import TaskSummary, TaskView
+from tier_local.hospital.tasks import HospitalTask, InboxView
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
@@ -147,7 +147,7 @@ class DatasetSummary(BaseModel):
     check: DatasetCheck | None
 
 
-class TaskReview(TaskSummary):
+class OfferReview(HospitalTask):
     """A task's use of the hospital's records in plain language, and its risks.
 
     Each line of `description` is `Label: text`. `conflict` says why the data set of a planned approval
@@ -302,16 +302,16 @@ class Hospital:
         if digest is None:
             offered = [each for each in self.list_tasks() if each.state == "offered"]
             if len(offered) > 1:
-                names = "; ".join(f"{each.digest} ({each.name})" for each in offered)
+                names = "; ".join(f"{each.spec_digest} ({each.name})" for each in offered)
                 raise bad_input(f"several tasks are offered, so name one: {names}", "several_offers")
             if not offered:
                 raise NotFoundError("no task awaits a decision; `collegium hospital tasks` lists the others")
-            digest = offered[0].digest
+            digest = offered[0].spec_digest
         if spec := next((each for each in self.list_offers() if each.digest == digest), None):
             return spec
         raise NotFoundError(f"the network has offered no task with the digest {digest}")
 
-    def list_tasks(self) -> list[TaskSummary]:
+    def list_tasks(self) -> list[HospitalTask]:
         """Return the offered tasks, newest first, then the other approved ones. Connects to nothing."""
         view, specs = self._read_task_view(), {spec.digest: spec for spec in self.list_offers()}
         return [
@@ -417,7 +417,7 @@ class Hospital:
                     return spec
         raise bad_input(f"{len(digests)} tasks are approved for the data set {name}: give one with --spec")
 
-    def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> TaskReview:
+    def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> OfferReview:
         """Describe a task for the person who decides about it, with a planned grant or else its own."""
         policy = self.read_policy()
         summary = (view := self._read_task_view()).summarize(spec.digest, spec)
@@ -446,7 +446,7 @@ class Hospital:
                     "and this task's ε does not cover what other tasks reveal about the same patients."
                 )
                 warnings.append(Risk("waived_dataset", message))
-        return TaskReview(
+        return OfferReview(
             **dict(summary),
             planned_rounds=planned_rounds,
             has_base_model=spec.base_model.source.kind != "none",
@@ -928,10 +928,10 @@ class Hospital:
             raise InvalidInputError(f"{file} is damaged; register the records again") from None
         return provenance if provenance.records_digest == hash_record_files(folder) else None
 
-    def _read_task_view(self) -> TaskView:
+    def _read_task_view(self) -> InboxView:
         inbox = InboxState.read(self.settings.state_folder)
         is_running = self.settings.has_kit and get_running_pid(Kit.load(self.settings.kit)) is not None
-        return TaskView(self.settings.site_file(), self.read_policy(), inbox, int(time.time()), is_running)
+        return InboxView(self.settings.site_file(), self.read_policy(), inbox, int(time.time()), is_running)
 
     def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
         try:
@@ -954,7 +954,7 @@ class Hospital:
 
     def _require_delivered(self, spec: TaskSpec) -> None:
         """Raise while the node owes the site a model, because the one that it has may be outdated."""
-        if self._read_task_view().summarize(spec.digest, None).obstacle == "undelivered":
+        if self._read_task_view().summarize(spec.digest, None).own_cause == "undelivered":
             raise NotFoundError(
                 f"the network has not delivered the current model of the task {spec.digest}; "
                 "`collegium hospital tasks` shows why"

@@ -1,41 +1,65 @@
 """The state of each task at a hospital, and for whom it waits, from the site's local files."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
-from pydantic import BaseModel
-
-from contracts.api.lifecycle import Offer, Participation, TaskState, Wait, WaitCause, derive_state
+from contracts.api.lifecycle import (
+    Offer,
+    Participation,
+    TaskPart,
+    TaskStatus,
+    Wait,
+    WaitCause,
+    format_state,
+    format_wait,
+)
 from contracts.task import TaskSpec
+from tier_local.site.final_models import find_arrival_unix_s
 from tier_local.site.offers import MAX_SILENCE_S, Assessment, InboxState, assess_task
+from tier_local.site.policy.description import summarize_grant
 from tier_local.site.policy.schema import Grant, Policy
 from tier_local.site.settings import SiteFile
 
+_CHOSEN: tuple[WaitCause, ...] = ("paused", "outside_hours", "statistics_only")
+"""The causes that a hospital has chosen itself. Its staff are notified only if the task waits for them."""
 
-class TaskSummary(BaseModel):
-    """A task at a hospital, as its node and the hub also show it.
 
-    `obstacle` is why this hospital cannot work on the task, since `since_unix_s`, and `remedy` what its staff
-    can do. `waits` says for whom the task as a whole waits. That, `task` and `round` come from the network,
-    and the site cannot verify them. A task that `is_feasibility` asks only for counts. `name` is null for an
-    approved task whose spec the site does not have.
+class HospitalTask(TaskStatus):
+    """A task's status at a hospital, with its approval.
+
+    The only one of its `parts` says why this hospital cannot work on the task, and `remedy` what its staff
+    can do. `task`, `round` and `waits` come from the network, and the site cannot verify them. `name` is null
+    for an approved task whose spec the site does not have.
     """
 
-    digest: str
-    name: str | None
-    task: int | None
-    is_feasibility: bool
     plugin: str | None
-    state: TaskState
-    round: int | None
-    obstacle: WaitCause | None
     remedy: str | None
-    since_unix_s: int
-    waits: list[Wait]
     grant: Grant | None
+
+    @property
+    def own_cause(self) -> WaitCause | None:
+        """Why this hospital cannot work on the task, or still lacks its model."""
+        return next((each.cause for each in self.parts[0].waits), None)
+
+    def select_notified_waits(self) -> Sequence[Wait]:
+        """Return the task's waits, and the hospital's own even if the task goes on without it."""
+        if self.state == "refused" or (self.state == "finished" and self.grant is None):
+            return ()
+        if self.state == "finished" or self.own_cause in (None, *_CHOSEN):
+            return self.waits
+        others = (each for each in self.waits if (each.party, each.name) != (self.party, self.party_name))
+        return (*self.parts[0].waits, *others)
+
+    def describe(self) -> str:
+        """Return the task's digest, state, approval and waits as lines for a terminal."""
+        title = f"{self.name or ''}{' (counts only)' if self.is_feasibility else ''}"
+        head = f"{self.spec_digest}  {title}: {format_state(self.state, self.round, self.parts[0].waits)}"
+        notes = [self.grant and summarize_grant(self.grant), self.remedy, *map(format_wait, self.waits)]
+        return "\n  ".join([head, *(each for each in notes if each)])
 
 
 @dataclass(frozen=True)
-class TaskView:
+class InboxView:
     """A hospital's policy and inbox at one moment."""
 
     site: SiteFile
@@ -44,7 +68,7 @@ class TaskView:
     now_unix_s: int
     is_site_running: bool
 
-    def summarize(self, digest: str, spec: TaskSpec | None) -> TaskSummary:
+    def summarize(self, digest: str, spec: TaskSpec | None) -> HospitalTask:
         """Describe a task. The hospital's own part is up to date even if the site is not running."""
         offer = self.inbox.offers.get(digest)
         is_over, round_number = (offer.is_over, offer.round) if offer else (False, 0)
@@ -62,19 +86,23 @@ class TaskView:
         if offer and is_over and (undelivered := self._find_undelivered(offer)):
             own = own.model_copy(update={"obstacle": "undelivered", "since_unix_s": undelivered.since_unix_s})
             remedy = "the site must be running, not paused, within its hours, and have free disk space"
-        state = derive_state(own.decision, is_in_round=round_number > 0, is_over=is_over)
-        return TaskSummary(
-            digest=digest,
-            name=spec.name if spec else None,
+        part = TaskPart.from_participation(self.site.site, own, is_in_round=round_number > 0, is_over=is_over)
+        # A model that the node is about to replace does not count.
+        is_awaited = part.state == "offered" or own.obstacle == "undelivered"
+        return HospitalTask(
+            party="hospital",
+            party_name=self.site.site,
             task=offer.task if offer else None,
+            name=spec.name if spec else None,
+            spec_digest=digest,
+            state=part.state,
+            round=round_number if part.state == "in_round" else None,
+            delivered_unix_s=None if is_awaited else find_arrival_unix_s(self.site.state_folder, digest),
+            waits=self._list_waits(offer, own) if offer else [],
+            parts=[part],
             is_feasibility=offer is not None and offer.task is None,
             plugin=spec.plugin if spec else None,
-            state=state,
-            round=round_number if state == "in_round" else None,
-            obstacle=own.obstacle,
             remedy=remedy,
-            since_unix_s=own.since_unix_s,
-            waits=self._list_waits(offer, own) if offer else [],
             grant=self.policy.grants.get(digest),
         )
 

@@ -6,14 +6,14 @@ from dataclasses import dataclass
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from collegium.common.notifications.notices import TaskNews
+from contracts.api.lifecycle import TaskStatus
 
 
 @dataclass(frozen=True, eq=False)
 class WaitCollector(Collector):
     """The age of each wait at one moment, by task, party, name and cause."""
 
-    tasks: Sequence[TaskNews]
+    tasks: Sequence[TaskStatus]
     now_unix_s: float
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
@@ -25,9 +25,9 @@ class WaitCollector(Collector):
         )
         # Another party may repeat a wait, and Prometheus rejects a repeated series.
         starts = {
-            (str(task.id), wait.party, wait.name or "", wait.cause): wait.since_unix_s
+            (str(task.task or task.spec_digest), wait.party, wait.name or "", wait.cause): wait.since_unix_s
             for task in self.tasks
-            for wait in task.waits
+            for wait in task.select_notified_waits()
         }
         for labels, since_unix_s in starts.items():
             gauge.add_metric(labels, max(0, self.now_unix_s - since_unix_s))

@@ -5,13 +5,13 @@ A notice consists of fixed sentences, names and times. It never quotes a record,
 
 import re
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from contracts.api.lifecycle import Party, Wait
+from contracts.api.lifecycle import TaskStatus
 
 DEFAULT_NOTIFY_AFTER_MINUTES = 5
 _MAX_NAME_CHARACTERS = 100
@@ -39,49 +39,38 @@ class Notice:
     text: str
 
 
-@dataclass(frozen=True)
-class TaskNews:
-    """The facts about one task that may call for a notice.
-
-    Attributes:
-        id: The task's number, or the digest of a spec that has none.
-        name: Its name, which another party chose.
-        waits: For whom it waits.
-        turn: What this party can do now, as a phrase such as "awaits your decision", or None.
-        own: This party and its name. A wait for its decision is not reported beside its `turn`.
-        turn_unix_s: When the turn began, if it can recur and must then be reported again.
-    """
-
-    id: int | str
-    name: str | None
-    waits: Sequence[Wait]
-    turn: str | None = None
-    own: tuple[Party, str | None] | None = None
-    turn_unix_s: float | None = None
-
-
 def quote_name(name: str) -> str:
     """Quote another party's text, so that no mail or chat client reads markup, a mention or a link in it."""
     return '"' + re.sub(r"[^A-Za-z0-9 _-]", "·", name[:_MAX_NAME_CHARACTERS]) + '"'
 
 
-def list_task_notices(tasks: Iterable[TaskNews], now_unix_s: float, stuck_after_s: float) -> list[Notice]:
-    """Return a notice for each turn, followed by one for each obstacle that has lasted `stuck_after_s`."""
+def list_task_notices(tasks: Iterable[TaskStatus], now_unix_s: float, stuck_after_s: float) -> list[Notice]:
+    """Return a notice wherever it is this party's turn, then one for each wait of `stuck_after_s` or more."""
     turns, stuck = list[Notice](), list[Notice]()
     for task in tasks:
-        number = f"Task {task.id}" if isinstance(task.id, int) else f"Task {task.id[:10]}"
+        number = f"Task {task.task or task.spec_digest[:10]}"
         title = f"{number} ({quote_name(task.name)})" if task.name else number
-        if task.turn is not None:
-            turns.append(Notice(f"{task.id} {task.turn} {task.turn_unix_s}", f"{title} {task.turn}."))
+        if turn := _describe_turn(task):
+            key = f"{task.task or task.spec_digest} {turn} {task.delivered_unix_s}"
+            turns.append(Notice(key, f"{title} {turn}."))
         stuck += _describe_stuck(task, title, now_unix_s, stuck_after_s)
     return turns + stuck
 
 
-def _describe_stuck(task: TaskNews, title: str, now_unix_s: float, stuck_after_s: float) -> Iterator[Notice]:
-    for wait in task.waits:
-        is_turn = task.turn is not None and wait.cause == "decision" and (wait.party, wait.name) == task.own
+def _describe_turn(task: TaskStatus) -> str | None:
+    if task.state == "offered" and task.party != "hub":
+        return "asks for counts, and awaits your decision" if task.is_feasibility else "awaits your decision"
+    return None if task.delivered_unix_s is None else "has delivered its final model"
+
+
+def _describe_stuck(
+    task: TaskStatus, title: str, now_unix_s: float, stuck_after_s: float
+) -> Iterator[Notice]:
+    own_decision = (task.party, task.party_name, "decision")
+    for wait in task.select_notified_waits():
+        is_turn = task.state == "offered" and (wait.party, wait.name, wait.cause) == own_decision
         if wait.is_stuck(now_unix_s, stuck_after_s) and not is_turn:
             shown = wait.model_copy(update={"name": wait.name and quote_name(wait.name)})
             since = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(wait.since_unix_s))
-            key = f"{task.id} {wait.party} {wait.name} {wait.cause} {wait.since_unix_s}"
+            key = f"{task.task or task.spec_digest} {wait.party} {wait.name} {wait.cause} {wait.since_unix_s}"
             yield Notice(key, f"{title}: {shown.describe()}, since {since}.")

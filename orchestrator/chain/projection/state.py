@@ -8,7 +8,7 @@ amounts are in the token's base units, points are in the contract's units, and t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from contracts.api.tasks import TaskStatus
+from contracts.api.tasks import ChainStatus
 from contracts.protocol.improvement import RoundImprovement
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
@@ -125,7 +125,7 @@ class TaskState(Projected):
         return self.ended_unix_s is not None
 
     @property
-    def status(self) -> TaskStatus:
+    def status(self) -> ChainStatus:
         """The task's status in the API."""
         if self.is_over:
             return "cancelled" if self.is_cancelled else "finished"

@@ -10,7 +10,7 @@ from contracts.protocol.governance_actions import GovernanceActionFile
 from orchestrator.dashboard.context import Outcome, PageContextDep, PageRouter
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
-from orchestrator.reports.alerts import build_signature_alerts
+from orchestrator.reports.overview import find_unsigned_actions
 
 router = PageRouter("/council")
 
@@ -26,7 +26,7 @@ def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 <<
             "council/list",
             consortium=consortium,
             page=page,
-            waiting=len(list(build_signature_alerts(consortium))),
+            waiting=len(list(find_unsigned_actions(consortium))),
         )
 
 

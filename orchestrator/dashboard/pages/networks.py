@@ -19,7 +19,7 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteReco
 from orchestrator.governance.members.status import NO_STATUS, load_egress, load_statuses
 from orchestrator.governance.members.withdrawals import list_node_withdrawals
 from orchestrator.options import AppOptions
-from orchestrator.reports.alerts import find_network_problems
+from orchestrator.reports.overview import find_network_problems
 from orchestrator.web.paths import NodeInPath
 
 router = PageRouter()

@@ -18,7 +18,7 @@ from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.context import PageContextDep, PageRouter
 from orchestrator.events.feed import Batch, EventFeed
 from orchestrator.events.queries import StreamRepository
-from orchestrator.reports.alerts import build_overview
+from orchestrator.reports.overview import build_overview
 from orchestrator.rounds.responses import build_fault_response
 from orchestrator.web.closing_stream import ClosingStream
 

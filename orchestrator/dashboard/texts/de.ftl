@@ -203,72 +203,72 @@ operation-revoke_token = API-Token widerrufen
 operation-verify_audit_log = Prüfung des Audit-Logs gestartet
 operation-restore = Backup wiederhergestellt
 
-## alerts.html
+## waits.html
 
 view = Ansehen
-alert-action = Eine Governance-Aktion benötigt Signaturen
-alert-action-detail = { $detail }. Es { $n ->
+overview-signatures = Eine Governance-Aktion benötigt Signaturen
+overview-signatures-detail = { $detail }. Es { $n ->
         [one] fehlt noch 1 Signatur
        *[other] fehlen noch { $n } Signaturen
     }.
-alert-action-consequence = Andernfalls läuft sie am { $until } ab.
-alert-action-button = Signaturen einholen
-alert-enrolment = { $subject } beantragt den Beitritt
-alert-enrolment-detail = Eingegangen am { $since }. Prüfen Sie die Schlüssel telefonisch; das dauert etwa zwei Minuten.
-alert-enrolment-consequence = Bis zur Aufnahme kann der Verbund nicht teilnehmen.
-alert-enrolment-button = Antrag prüfen
-alert-fine = { $name } hat in Runde { $round } eine Strafe erhalten
-alert-fine-detail = Ein Teil der Sicherheitsleistung für { $task } wird einbehalten.
-alert-fine-consequence = Ohne Erlass verfällt der Betrag am { $until }.
-alert-fine-button = Strafe prüfen
-alert-withdrawal = Einwilligung bei { $name } widerrufen
-alert-withdrawal-detail = Der Verbund hat die betroffenen Datensätze in { $task } verwendet.
-alert-withdrawal-consequence = Bis eine Maßnahme erfasst ist, bleiben die Modelle unverändert, und ihre Compliance-Berichte weisen den offenen Widerruf aus.
-alert-withdrawal-button = Widerruf prüfen
-alert-approvals = { $task } benötigt noch { $n ->
+overview-signatures-consequence = Andernfalls läuft sie am { $until } ab.
+overview-signatures-button = Signaturen einholen
+overview-enrolment = { $subject } beantragt den Beitritt
+overview-enrolment-detail = Eingegangen am { $since }. Prüfen Sie die Schlüssel telefonisch; das dauert etwa zwei Minuten.
+overview-enrolment-consequence = Bis zur Aufnahme kann der Verbund nicht teilnehmen.
+overview-enrolment-button = Antrag prüfen
+overview-fine = { $name } hat in Runde { $round } eine Strafe erhalten
+overview-fine-detail = Ein Teil der Sicherheitsleistung für { $task } wird einbehalten.
+overview-fine-consequence = Ohne Erlass verfällt der Betrag am { $until }.
+overview-fine-button = Strafe prüfen
+overview-withdrawal = Einwilligung bei { $name } widerrufen
+overview-withdrawal-detail = Der Verbund hat die betroffenen Datensätze in { $task } verwendet.
+overview-withdrawal-consequence = Bis eine Maßnahme erfasst ist, bleiben die Modelle unverändert, und ihre Compliance-Berichte weisen den offenen Widerruf aus.
+overview-withdrawal-button = Widerruf prüfen
+overview-too_few_approvals = { $task } benötigt noch { $n ->
         [one] 1 Zustimmung
        *[other] { $n } Zustimmungen
     }
-alert-approvals-detail = Erstellt am { $since }.
-alert-approvals-consequence = Ohne genügend Zustimmungen startet keine Runde.
-alert-approvals-button = Zustimmungen ansehen
-alert-paused = { $task } ist pausiert
-alert-paused-detail = Der Rat hat die Aufgabe pausiert, mehrere Runden in Folge wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
-alert-paused-consequence = Bis zur Fortsetzung startet keine Runde.
-alert-paused-button = Aufgabe ansehen
-alert-approval_requested = Zustimmung zu { $task } angefragt
-alert-approval_requested-detail = Angefragt am { $since }.
-alert-approval_requested-consequence = Ohne Ihre Zustimmung nimmt Ihr Verbund nicht teil.
-alert-approval_requested-button = Aufgabe prüfen
-alert-own_fine = Ihr Verbund hat in Runde { $round } eine Strafe erhalten
-alert-own_fine-detail = Ein Teil Ihrer Sicherheitsleistung für { $task } wird einbehalten.
-alert-own_fine-consequence = Ohne Erlass durch den Rat verfällt der Betrag am { $until }.
-alert-own_fine-button = Verstoß erklären
-alert-own_certificate = Erneuern Sie Ihr Serverzertifikat
-alert-own_certificate-detail = Ihre Kliniken benötigen es für die Verbindung.
-alert-own_certificate-consequence = Es läuft am { $until } ab; danach verlieren sie die Verbindung.
-alert-own_certificate-button = Anleitung ansehen
-alert-forged = Das Modell aus Runde { $round } von { $task } ist gefälscht
-alert-forged-detail = Es ist nicht das Aggregat der angenommenen Vorschläge, daher ist das Training angehalten. Der Rat kann die Runde bis { $until } annullieren. Andernfalls beenden Sie die Aufgabe und starten eine neue ab dem Modell davor.
-alert-chain = Der Hub empfängt keine Blöcke von der Blockchain
-alert-chain-detail = Das Dashboard zeigt den Stand vom { $since }. Prüfen Sie, ob der Worker des Hubs läuft.
-alert-chain-never = Es wurden noch keine Blöcke indiziert. Prüfen Sie, ob der Worker des Hubs läuft.
-alert-endpoint = Ein RPC-Endpunkt ist gestört
-alert-endpoint-detail = Details: { $detail }
-alert-audit = Integritätsprüfung des Audit-Logs fehlgeschlagen
-alert-audit-detail = Das Problem liegt bei Eintrag { $n }.
-alert-maintenance = Der Hub benötigt Wartung
-alert-maintenance-detail = Details: { $detail }
-alert-stalled = { $task } wird aufgehalten
-alert-stalled-detail = { $detail } Seit { $since }.
-alert-coordinator = Der Koordinator für Runde { $round } von { $task } ist ausgefallen
-alert-coordinator-detail = Der Hub startet ihn neu. { $detail }
-alert-silent = { $name } meldet sich nicht mehr
-alert-silent-detail = Letzter Kontakt: { $since }.
-alert-site = { $subject } ({ $name }) meldet ein Problem
-alert-site-detail = { $detail } (seit { $since }).
-alert-certificate = Ein Zertifikat von { $name } läuft bald ab
-alert-certificate-detail = Erneuert der Operator es nicht, verlieren die Kliniken am { $until } die Verbindung.
+overview-too_few_approvals-detail = Erstellt am { $since }.
+overview-too_few_approvals-consequence = Ohne genügend Zustimmungen startet keine Runde.
+overview-too_few_approvals-button = Zustimmungen ansehen
+overview-paused = { $task } ist pausiert
+overview-paused-detail = Der Rat hat die Aufgabe pausiert, mehrere Runden in Folge wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
+overview-paused-consequence = Bis zur Fortsetzung startet keine Runde.
+overview-paused-button = Aufgabe ansehen
+overview-own_decision = Zustimmung zu { $task } angefragt
+overview-own_decision-detail = Angefragt am { $since }.
+overview-own_decision-consequence = Ohne Ihre Zustimmung nimmt Ihr Verbund nicht teil.
+overview-own_decision-button = Aufgabe prüfen
+overview-own_fine = Ihr Verbund hat in Runde { $round } eine Strafe erhalten
+overview-own_fine-detail = Ein Teil Ihrer Sicherheitsleistung für { $task } wird einbehalten.
+overview-own_fine-consequence = Ohne Erlass durch den Rat verfällt der Betrag am { $until }.
+overview-own_fine-button = Verstoß erklären
+overview-own_certificate_expiring = Erneuern Sie Ihr Serverzertifikat
+overview-own_certificate_expiring-detail = Ihre Kliniken benötigen es für die Verbindung.
+overview-own_certificate_expiring-consequence = Es läuft am { $until } ab; danach verlieren sie die Verbindung.
+overview-own_certificate_expiring-button = Anleitung ansehen
+overview-forged = Das Modell aus Runde { $round } von { $task } ist gefälscht
+overview-forged-detail = Es ist nicht das Aggregat der angenommenen Vorschläge, daher ist das Training angehalten. Der Rat kann die Runde bis { $until } annullieren. Andernfalls beenden Sie die Aufgabe und starten eine neue ab dem Modell davor.
+overview-no_blocks = Der Hub empfängt keine Blöcke von der Blockchain
+overview-no_blocks-detail = Das Dashboard zeigt den Stand vom { $since }. Prüfen Sie, ob der Worker des Hubs läuft.
+overview-no_blocks-never = Es wurden noch keine Blöcke indiziert. Prüfen Sie, ob der Worker des Hubs läuft.
+overview-endpoint_failed = Ein RPC-Endpunkt ist gestört
+overview-endpoint_failed-detail = Details: { $detail }
+overview-audit_failed = Integritätsprüfung des Audit-Logs fehlgeschlagen
+overview-audit_failed-detail = Das Problem liegt bei Eintrag { $n }.
+overview-maintenance = Der Hub benötigt Wartung
+overview-maintenance-detail = Details: { $detail }
+overview-stalled = { $task } wird aufgehalten
+overview-stalled-detail = { $detail } Seit { $since }.
+overview-coordinator_failed = Der Koordinator für Runde { $round } von { $task } ist ausgefallen
+overview-coordinator_failed-detail = Der Hub startet ihn neu. { $detail }
+overview-silent = { $name } meldet sich nicht mehr
+overview-silent-detail = Letzter Kontakt: { $since }.
+overview-site = { $subject } ({ $name }) meldet ein Problem
+overview-site-detail = { $detail } (seit { $since }).
+overview-certificate_expiring = Ein Zertifikat von { $name } läuft bald ab
+overview-certificate_expiring-detail = Erneuert der Operator es nicht, verlieren die Kliniken am { $until } die Verbindung.
 site-problem-not_connected = Nicht verbunden
 site-problem-server_unreachable = Der Server des Verbunds ist nicht erreichbar
 site-problem-paused = Von der Klinik pausiert
@@ -342,7 +342,7 @@ summary-problems = { $n ->
         [one] 1 Problem erfordert
        *[other] { $n } Probleme erfordern
     } Aufmerksamkeit.
-summary-no-alerts = Keine offenen Entscheidungen, keine Probleme.
+summary-no-waits = Keine offenen Entscheidungen, keine Probleme.
 invite = Verbund einladen
 new-task = Neue Aufgabe
 your-decisions = Ihre offenen Entscheidungen
@@ -679,7 +679,7 @@ summary-network-site = <strong>{ $n } von { $total } Kliniken { $n ->
         [one] meldet
        *[other] melden
     } ein Problem.</strong>
-summary-network-certificate = <strong>Ein Zertifikat läuft am { $time } ab.</strong> Danach verlieren die Kliniken die Verbindung.
+summary-network-certificate_expiring = <strong>Ein Zertifikat läuft am { $time } ab.</strong> Danach verlieren die Kliniken die Verbindung.
 report-withdrawal = Widerruf einer Einwilligung melden
 dismiss = Ausschließen …
 reported-at = vom Verbund gemeldet am { $time }
@@ -740,7 +740,7 @@ health-site = { $n ->
         [one] 1 Klinik
        *[other] { $n } Kliniken
     } mit Problemen
-health-certificate = Zertifikat läuft bald ab
+health-certificate_expiring = Zertifikat läuft bald ab
 
 ## withdrawals/remedy.html
 
@@ -1158,10 +1158,7 @@ state-in_round = In Runde { $n }
 state-finished = Abgeschlossen
 state-blocked = Blockiert
 state-since = Seit { $time }
-decision-offered = Nicht entschieden
-decision-approved = Zugestimmt, nicht signiert
-decision-refused = Abgelehnt
-decision-ready = Signiert
+state-signed = Signiert: { $time }
 hospitals-hidden = Für andere Verbünde nicht sichtbar
 stage-running = Läuft
 stage-waiting = Wartet
@@ -1197,23 +1194,23 @@ missed-opening = Der Vorschlag von { $name } wurde nicht geöffnet.
 missed-committing = { $name } hat keine Stimme abgegeben.
 missed-revealing = { $name } hat seine Stimme nicht offengelegt.
 missed-attesting = { $name } hat keine Attestierung eingereicht.
-absence-reason-unknown = Der Grund ist unbekannt.
-absence-reason-not_connected = Der Node ist nicht mit dem Hub verbunden.
-absence-reason-no_reply = Der Node hat auf die Anfrage nicht geantwortet.
-absence-reason-node_failed = Im Node ist ein Fehler aufgetreten.
-absence-reason-inner_failed = Der Job ist innerhalb des Verbunds fehlgeschlagen.
-absence-reason-hospitals_unavailable = Der Server war nicht erreichbar, oder zu wenige Kliniken konnten arbeiten.
-absence-reason-too_late = Die Kliniken wurden nicht rechtzeitig fertig.
-absence-reason-policy_refused = Die Richtlinie einer Klinik hat den Job abgelehnt.
-absence-reason-not_approved = Der Verbund hat seine Zustimmung widerrufen.
-absence-reason-incompatible_version = Die Versionen von Node und Hub passen nicht zusammen.
-absence-reason-aggregate_mismatch = Der Node meldet, dass das Modell einer früheren Runde gefälscht ist.
-absence-reason-chain_unavailable = Der Node erreicht die Blockchain nicht.
-absence-reason-hub_unavailable = Der Node konnte keine Artefakte mit dem Hub austauschen. Die Ursache kann beim Hub liegen.
-absence-reason-wrong_key = Der Node signiert nicht mit dem registrierten Schlüssel.
-absence-reason-signer_unavailable = Der Signaturdienst antwortet nicht.
-absence-reason-reply_rejected = Die Antwort wurde als ungültig abgewiesen.
-absence-reason-refused = Der Node hat die Anfrage abgelehnt.
+missed-because-unknown = Der Grund ist unbekannt.
+missed-because-not_connected = Der Node ist nicht mit dem Hub verbunden.
+missed-because-no_reply = Der Node hat auf die Anfrage nicht geantwortet.
+missed-because-node_failed = Im Node ist ein Fehler aufgetreten.
+missed-because-inner_failed = Der Job ist innerhalb des Verbunds fehlgeschlagen.
+missed-because-hospitals_unavailable = Der Server war nicht erreichbar, oder zu wenige Kliniken konnten arbeiten.
+missed-because-too_late = Die Kliniken wurden nicht rechtzeitig fertig.
+missed-because-policy_refused = Die Richtlinie einer Klinik hat den Job abgelehnt.
+missed-because-not_approved = Der Verbund hat seine Zustimmung widerrufen.
+missed-because-incompatible_version = Die Versionen von Node und Hub passen nicht zusammen.
+missed-because-aggregate_mismatch = Der Node meldet, dass das Modell einer früheren Runde gefälscht ist.
+missed-because-chain_unavailable = Der Node erreicht die Blockchain nicht.
+missed-because-hub_unavailable = Der Node konnte keine Artefakte mit dem Hub austauschen. Die Ursache kann beim Hub liegen.
+missed-because-wrong_key = Der Node signiert nicht mit dem registrierten Schlüssel.
+missed-because-signer_unavailable = Der Signaturdienst antwortet nicht.
+missed-because-reply_rejected = Die Antwort wurde als ungültig abgewiesen.
+missed-because-refused = Der Node hat die Anfrage abgelehnt.
 fault-silent = { $name } hat nicht geantwortet
 fault-unrevealed = { $name } hat seine Stimme nicht offengelegt
 fault-broken = { $name } hat ein defektes Modell-Update eingereicht

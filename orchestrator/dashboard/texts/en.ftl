@@ -203,72 +203,72 @@ operation-revoke_token = Revoked an API token
 operation-verify_audit_log = Started audit log verification
 operation-restore = Restored a backup
 
-## alerts.html
+## waits.html
 
 view = View
-alert-action = A governance action needs signatures
-alert-action-detail = { $detail }. { $n ->
+overview-signatures = A governance action needs signatures
+overview-signatures-detail = { $detail }. { $n ->
         [one] 1 more signature is
        *[other] { $n } more signatures are
     } required.
-alert-action-consequence = Without them, it expires on { $until }.
-alert-action-button = Collect signatures
-alert-enrolment = { $subject } requests to join
-alert-enrolment-detail = Received on { $since }. Verify its keys by phone, which takes about two minutes.
-alert-enrolment-consequence = The network cannot participate until it is admitted.
-alert-enrolment-button = Review enrolment
-alert-fine = { $name } was fined in round { $round }
-alert-fine-detail = Part of its collateral for { $task } is withheld.
-alert-fine-consequence = Unless the fine is waived, the amount is forfeited on { $until }.
-alert-fine-button = Review fine
-alert-withdrawal = Consent withdrawn at { $name }
-alert-withdrawal-detail = The network used the affected records in { $task }.
-alert-withdrawal-consequence = Until a remedy is recorded, the models are unchanged and their compliance reports show the open withdrawal.
-alert-withdrawal-button = Review withdrawal
-alert-approvals = { $task } needs { $n ->
+overview-signatures-consequence = Without them, it expires on { $until }.
+overview-signatures-button = Collect signatures
+overview-enrolment = { $subject } requests to join
+overview-enrolment-detail = Received on { $since }. Verify its keys by phone, which takes about two minutes.
+overview-enrolment-consequence = The network cannot participate until it is admitted.
+overview-enrolment-button = Review enrolment
+overview-fine = { $name } was fined in round { $round }
+overview-fine-detail = Part of its collateral for { $task } is withheld.
+overview-fine-consequence = Unless the fine is waived, the amount is forfeited on { $until }.
+overview-fine-button = Review fine
+overview-withdrawal = Consent withdrawn at { $name }
+overview-withdrawal-detail = The network used the affected records in { $task }.
+overview-withdrawal-consequence = Until a remedy is recorded, the models are unchanged and their compliance reports show the open withdrawal.
+overview-withdrawal-button = Review withdrawal
+overview-too_few_approvals = { $task } needs { $n ->
         [one] 1 more approval
        *[other] { $n } more approvals
     }
-alert-approvals-detail = Created on { $since }.
-alert-approvals-consequence = No round starts until enough networks approve.
-alert-approvals-button = View approvals
-alert-paused = { $task } is paused
-alert-paused-detail = The council paused it, several consecutive rounds were aborted, or a round was not drawn in time.
-alert-paused-consequence = No round starts until it is unpaused.
-alert-paused-button = View task
-alert-approval_requested = Approval requested for { $task }
-alert-approval_requested-detail = Requested on { $since }.
-alert-approval_requested-consequence = Your network does not participate unless you approve.
-alert-approval_requested-button = Review task
-alert-own_fine = Your network was fined in round { $round }
-alert-own_fine-detail = Part of your collateral for { $task } is withheld.
-alert-own_fine-consequence = Unless the council waives the fine, the amount is forfeited on { $until }.
-alert-own_fine-button = Explain fault
-alert-own_certificate = Renew your server certificate
-alert-own_certificate-detail = Your hospitals need it to connect.
-alert-own_certificate-consequence = It expires on { $until }, and they will be disconnected.
-alert-own_certificate-button = View instructions
-alert-forged = The model of round { $round } of { $task } is forged
-alert-forged-detail = It is not the aggregate of the accepted proposals, so training has stopped. The council can void the round until { $until }. If it does not, cancel the task and start a new one from the model before it.
-alert-chain = The hub is not receiving blocks from the chain
-alert-chain-detail = The dashboard shows the state as of { $since }. Check that the hub's worker is running.
-alert-chain-never = No blocks have been indexed yet. Check that the hub's worker is running.
-alert-endpoint = An RPC endpoint is unhealthy
-alert-endpoint-detail = Details: { $detail }
-alert-audit = The audit log failed its integrity check
-alert-audit-detail = The problem is at entry { $n }.
-alert-maintenance = The hub needs maintenance
-alert-maintenance-detail = Details: { $detail }
-alert-stalled = { $task } is held up
-alert-stalled-detail = { $detail } Since { $since }.
-alert-coordinator = The coordinator for round { $round } of { $task } has stopped
-alert-coordinator-detail = The hub will restart it. { $detail }
-alert-silent = { $name } has stopped reporting
-alert-silent-detail = Last contact: { $since }.
-alert-site = { $subject } ({ $name }) needs attention
-alert-site-detail = { $detail } (since { $since }).
-alert-certificate = A certificate of { $name } expires soon
-alert-certificate-detail = Its hospitals will be disconnected on { $until } unless its operator renews it.
+overview-too_few_approvals-detail = Created on { $since }.
+overview-too_few_approvals-consequence = No round starts until enough networks approve.
+overview-too_few_approvals-button = View approvals
+overview-paused = { $task } is paused
+overview-paused-detail = The council paused it, several consecutive rounds were aborted, or a round was not drawn in time.
+overview-paused-consequence = No round starts until it is unpaused.
+overview-paused-button = View task
+overview-own_decision = Approval requested for { $task }
+overview-own_decision-detail = Requested on { $since }.
+overview-own_decision-consequence = Your network does not participate unless you approve.
+overview-own_decision-button = Review task
+overview-own_fine = Your network was fined in round { $round }
+overview-own_fine-detail = Part of your collateral for { $task } is withheld.
+overview-own_fine-consequence = Unless the council waives the fine, the amount is forfeited on { $until }.
+overview-own_fine-button = Explain fault
+overview-own_certificate_expiring = Renew your server certificate
+overview-own_certificate_expiring-detail = Your hospitals need it to connect.
+overview-own_certificate_expiring-consequence = It expires on { $until }, and they will be disconnected.
+overview-own_certificate_expiring-button = View instructions
+overview-forged = The model of round { $round } of { $task } is forged
+overview-forged-detail = It is not the aggregate of the accepted proposals, so training has stopped. The council can void the round until { $until }. If it does not, cancel the task and start a new one from the model before it.
+overview-no_blocks = The hub is not receiving blocks from the chain
+overview-no_blocks-detail = The dashboard shows the state as of { $since }. Check that the hub's worker is running.
+overview-no_blocks-never = No blocks have been indexed yet. Check that the hub's worker is running.
+overview-endpoint_failed = An RPC endpoint is unhealthy
+overview-endpoint_failed-detail = Details: { $detail }
+overview-audit_failed = The audit log failed its integrity check
+overview-audit_failed-detail = The problem is at entry { $n }.
+overview-maintenance = The hub needs maintenance
+overview-maintenance-detail = Details: { $detail }
+overview-stalled = { $task } is held up
+overview-stalled-detail = { $detail } Since { $since }.
+overview-coordinator_failed = The coordinator for round { $round } of { $task } has stopped
+overview-coordinator_failed-detail = The hub will restart it. { $detail }
+overview-silent = { $name } has stopped reporting
+overview-silent-detail = Last contact: { $since }.
+overview-site = { $subject } ({ $name }) needs attention
+overview-site-detail = { $detail } (since { $since }).
+overview-certificate_expiring = A certificate of { $name } expires soon
+overview-certificate_expiring-detail = Its hospitals will be disconnected on { $until } unless its operator renews it.
 site-problem-not_connected = Not connected
 site-problem-server_unreachable = The network's server is unreachable
 site-problem-paused = Paused by the hospital
@@ -342,7 +342,7 @@ summary-problems = { $n ->
         [one] 1 problem needs
        *[other] { $n } problems need
     } attention.
-summary-no-alerts = No pending decisions and no problems.
+summary-no-waits = No pending decisions and no problems.
 invite = Invite network
 new-task = New task
 your-decisions = Needs your decision
@@ -679,7 +679,7 @@ summary-network-site = <strong>{ $n } of { $total } hospitals { $n ->
         [one] needs
        *[other] need
     } attention.</strong>
-summary-network-certificate = <strong>A certificate expires on { $time }.</strong> The hospitals will then be disconnected.
+summary-network-certificate_expiring = <strong>A certificate expires on { $time }.</strong> The hospitals will then be disconnected.
 report-withdrawal = Report consent withdrawal
 dismiss = Dismiss …
 reported-at = reported by the network on { $time }
@@ -740,7 +740,7 @@ health-site = { $n ->
         [one] 1 hospital needs
        *[other] { $n } hospitals need
     } attention
-health-certificate = Certificate expires soon
+health-certificate_expiring = Certificate expires soon
 
 ## withdrawals/remedy.html
 
@@ -1161,10 +1161,7 @@ state-in_round = In round { $n }
 state-finished = Finished
 state-blocked = Blocked
 state-since = Since { $time }
-decision-offered = Not decided
-decision-approved = Approved, not signed
-decision-refused = Refused
-decision-ready = Signed
+state-signed = Signed: { $time }
 hospitals-hidden = Not visible to other networks
 stage-running = Running
 stage-waiting = Waiting
@@ -1200,23 +1197,23 @@ missed-opening = The proposal of { $name } was not opened.
 missed-committing = { $name } did not commit a vote.
 missed-revealing = { $name } did not reveal its vote.
 missed-attesting = { $name } did not submit an attestation.
-absence-reason-unknown = The reason is unknown.
-absence-reason-not_connected = Its node is not connected to the hub.
-absence-reason-no_reply = Its node did not reply to the request.
-absence-reason-node_failed = Its node failed.
-absence-reason-inner_failed = The job failed inside the network.
-absence-reason-hospitals_unavailable = Its server was down, or too few of its hospitals could work.
-absence-reason-too_late = Its hospitals did not finish in time.
-absence-reason-policy_refused = A hospital's policy refused the job.
-absence-reason-not_approved = It has revoked its approval.
-absence-reason-incompatible_version = Its node and the hub run incompatible versions.
-absence-reason-aggregate_mismatch = Its node reports that the model of an earlier round is forged.
-absence-reason-chain_unavailable = Its node cannot reach the chain.
-absence-reason-hub_unavailable = Its node could not exchange artifacts with the hub. The hub may be the cause.
-absence-reason-wrong_key = Its node signs with a key other than the registered one.
-absence-reason-signer_unavailable = Its signer is not responding.
-absence-reason-reply_rejected = Its reply was rejected as invalid.
-absence-reason-refused = Its node refused the request.
+missed-because-unknown = The reason is unknown.
+missed-because-not_connected = Its node is not connected to the hub.
+missed-because-no_reply = Its node did not reply to the request.
+missed-because-node_failed = Its node failed.
+missed-because-inner_failed = The job failed inside the network.
+missed-because-hospitals_unavailable = Its server was down, or too few of its hospitals could work.
+missed-because-too_late = Its hospitals did not finish in time.
+missed-because-policy_refused = A hospital's policy refused the job.
+missed-because-not_approved = It has revoked its approval.
+missed-because-incompatible_version = Its node and the hub run incompatible versions.
+missed-because-aggregate_mismatch = Its node reports that the model of an earlier round is forged.
+missed-because-chain_unavailable = Its node cannot reach the chain.
+missed-because-hub_unavailable = Its node could not exchange artifacts with the hub. The hub may be the cause.
+missed-because-wrong_key = Its node signs with a key other than the registered one.
+missed-because-signer_unavailable = Its signer is not responding.
+missed-because-reply_rejected = Its reply was rejected as invalid.
+missed-because-refused = Its node refused the request.
 fault-silent = { $name } did not respond
 fault-unrevealed = { $name } did not reveal its vote
 fault-broken = { $name } submitted a broken model update

@@ -9,8 +9,8 @@ from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
+from contracts.api.lifecycle import TaskPart
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
-from contracts.api.tasks import NetworkPartResponse
 from contracts.digests import Digest
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.members.policies import require_operator
@@ -78,7 +78,7 @@ def list_statistics(digest: TaskTemplateInPath, services: ServicesDep) -> ListPa
 @router.get("/task-templates/{digest}/networks")
 def list_template_networks(
     digest: TaskTemplateInPath, services: ServicesDep, caller: Caller
-) -> ListPage[NetworkPartResponse]:
+) -> ListPage[TaskPart]:
     """List which networks and hospitals have agreed or refused to count for a template. Not paginated."""
     with services.database.read() as unit:
         parts = load_template_parts(unit, digest)

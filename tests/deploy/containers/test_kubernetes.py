@@ -220,7 +220,7 @@ def test_round_runs_on_nodes_and_sites_whose_pods_were_replaced(site: Site, hub:
             "is_waived"
         ]
         for step in ("hospital approves", "records"):
-            assert hospital.call(step, DIGEST=offer["digest"])["error"] is None
+            assert hospital.call(step, DIGEST=offer["spec_digest"])["error"] is None
     digest = hub.wait_for_final_round()
     node.call("download")
     assert file_digest(node.shell.folder / "adapter.safetensors") == digest

@@ -1,6 +1,6 @@
 // Each page reads the API, and returns its title, its lead and its content.
 import { call, listAll } from "./api.js";
-import { action, body, card, describeObstacle, el, empty, facts, formatCount, formatTime, listWaits, note, stateTag, table, tag } from "./ui.js";
+import { action, body, card, describeOwnWait, el, empty, facts, formatCount, formatTime, getOwnCause, listWaits, note, stateTag, table, tag } from "./ui.js";
 
 const PROBLEMS = {
   not_connected: "The site is not connected to its network.",
@@ -22,7 +22,7 @@ const METRICS = { loss_nats: "Loss (nats)", accuracy: "Accuracy", f1: "F1", auro
 function linkTask(tasks, digest) {
   // An author can give two tasks the same name.
   const short = el("small", digest.slice(0, 10));
-  const name = tasks.find((task) => task.digest === digest)?.name;
+  const name = tasks.find((task) => task.spec_digest === digest)?.name;
   return name ? [el("a", { href: `#/tasks/${digest}` }, name), " ", short] : short;
 }
 
@@ -31,12 +31,12 @@ const listProblems = (status) => status.problems.map((code) => note("warn", PROB
 export async function inbox() {
   const [tasks, status] = await Promise.all([listAll("tasks"), call("status")]);
   const decided = tasks.filter((task) => task.state !== "offered").map((task) => [
-    linkTask(tasks, task.digest),
-    [stateTag(task), el("div", describeObstacle(task))],
+    linkTask(tasks, task.spec_digest),
+    [stateTag(task), el("div", describeOwnWait(task))],
     task.waits.length ? listWaits(task) : "–",
     ...(task.grant ? [task.grant.dataset, formatTime(task.grant.expires_unix_s)] : ["–", "–"]),
   ]);
-  const offers = tasks.filter((task) => task.state === "offered").map(({ digest, name, is_feasibility: isCount }) => el("li",
+  const offers = tasks.filter((task) => task.state === "offered").map(({ spec_digest: digest, name, is_feasibility: isCount }) => el("li",
     el("div.grow", el("strong", linkTask(tasks, digest)), isCount && el("div.muted", "Asks only for counts.")),
     el("a.btn.btn-primary", { href: `#/tasks/${digest}`, "aria-label": `Review ${name}` }, "Review")));
   return {
@@ -58,12 +58,12 @@ export async function datasets() {
     ["Rejected rows", formatCount(check.rejected_rows)],
     ["Dictionary warnings", formatCount(check.warnings)],
   ];
-  const waiting = tasks.filter((task) => task.obstacle === "no_records");
+  const waiting = tasks.filter((task) => getOwnCause(task) === "no_records");
   return {
     title: "Data sets",
     lead: found.length ? "What is registered, and which tasks use it. Counts include withdrawn records." : "No data set is registered.",
     content: [
-      waiting.map((task) => note("warn", `${task.name ?? task.digest} is approved for ${task.grant.dataset}, which has no records yet.`)),
+      waiting.map((task) => note("warn", `${task.name ?? task.spec_digest} is approved for ${task.grant.dataset}, which has no records yet.`)),
       found.map((each) => card(each.name, body(facts([
         ["Records", formatCount(each.records)],
         ["Patients", [each.patients ? formatCount(each.patients) : "No patient column", each.one_row_per_person && "; declared as one row per person"]],
@@ -114,10 +114,10 @@ function compare(title, result) {
 
 export async function results() {
   const tasks = await listAll("tasks");
-  const cards = await Promise.all(tasks.map(({ digest }) => call(`tasks/${digest}/comparison`).then(
+  const cards = await Promise.all(tasks.map(({ spec_digest: digest }) => call(`tasks/${digest}/comparison`).then(
     (result) => compare(linkTask(tasks, digest), result),
     (error) => (error.status === 404 ? null : Promise.reject(error)))));
-  const models = await Promise.all(tasks.map(({ digest }) => call(`tasks/${digest}/model`).then(
+  const models = await Promise.all(tasks.map(({ spec_digest: digest }) => call(`tasks/${digest}/model`).then(
     (model) => [linkTask(tasks, digest), el("code", model.digest)],
     (error) => (error.status === 404 ? null : [linkTask(tasks, digest), error.message]))));
   const arrived = models.some(Boolean) ? [card("Final models that have arrived", body(facts(models.filter(Boolean))),

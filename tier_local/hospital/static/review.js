@@ -1,6 +1,6 @@
 // The review of a task. An approval takes two steps, so that it grants exactly the terms that were shown.
 import { call, listAll } from "./api.js";
-import { action, body, card, choice, describeObstacle, el, errorNote, facts, field, fill, listWaits, note, stateTag } from "./ui.js";
+import { action, body, card, choice, describeOwnWait, el, errorNote, facts, field, fill, listWaits, note, stateTag } from "./ui.js";
 
 // The labels of the API's description, by section. Any other is listed under "How it trains".
 const SECTIONS = {
@@ -41,7 +41,7 @@ function describePlugin(plugin, isApproved) {
 
 function buildDecision(task, datasets, refresh) {
   const { grant } = task;
-  const path = `tasks/${task.digest}`;
+  const path = `tasks/${task.spec_digest}`;
   const errors = el("div");
   const panel = el("div.card-body", { tabindex: -1 });
   const show = (...content) => {
@@ -108,7 +108,7 @@ export async function review({ argument, token, refresh }) {
     content: el("div.columns",
       el("div", task.warnings.length > 0 && card("Warnings", body(listWarnings(task.warnings))), describe(task), plugin),
       el("div",
-        (describeObstacle(task) || task.waits.length > 0) && card("Waiting for", body(el("div", describeObstacle(task)), listWaits(task))),
+        (describeOwnWait(task) || task.waits.length > 0) && card("Waiting for", body(el("div", describeOwnWait(task)), listWaits(task))),
         task.grant && card("Approval", body(listTerms(task))),
         el("div.screen-only", card(task.state === "offered" ? "Decision" : "Change the decision",
           mayDecide ? buildDecision(task, datasets, refresh) : body("To decide here, sign in with a review or a policy token."))),

@@ -55,13 +55,19 @@ const CAUSES = {
 };
 const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
 
-export function stateTag({ state, round, obstacle }) {
-  const tone = { offered: "live", refused: "neutral", finished: "neutral" }[state] ?? (obstacle ? "warn" : "good");
+// Why this hospital cannot work on the task, even if the task goes on without it.
+export const getOwnCause = ({ parts }) => parts[0].waits[0]?.cause;
+
+export function stateTag(task) {
+  const { state, round } = task;
+  const tone = { offered: "live", refused: "neutral", finished: "neutral" }[state] ?? (getOwnCause(task) ? "warn" : "good");
   return tag(state === "in_round" ? `In round ${round}` : capitalize(state), tone);
 }
 
-export const describeObstacle = ({ obstacle, remedy }) =>
-  obstacle && obstacle !== "decision" && [`This hospital ${CAUSES[obstacle]}.`, remedy && el("small", `${capitalize(remedy)}.`)];
+export function describeOwnWait(task) {
+  const cause = getOwnCause(task);
+  return cause && cause !== "decision" && [`This hospital ${CAUSES[cause]}.`, task.remedy && el("small", `${capitalize(task.remedy)}.`)];
+}
 
 export const listWaits = ({ waits }) => waits.map(({ party, name, cause, since_unix_s: since }) =>
   el("div", `${name ? `${capitalize(party)} ${name}` : `The ${party}`} ${CAUSES[cause]}.`, el("small", `Since ${formatTime(since)}`)));

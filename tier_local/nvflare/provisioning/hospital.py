@@ -103,7 +103,7 @@ class HospitalSettings(BaseModel):
     notify: NotifyUrls = ()
     """Apprise URLs that are told when it is your turn, or a task is stuck. The API sends the messages."""
     notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
-    """Minutes for which a task's obstacle must last before it is reported."""
+    """Minutes for which a task's wait must last before it is reported."""
     workers: WorkerSettings | None = None
 
     @model_validator(mode="after")

@@ -36,7 +36,6 @@ from collegium.common.machine.api.store import (
 )
 from collegium.common.machine.errors import translate_errors
 from collegium.common.notifications.metrics import WaitCollector
-from collegium.common.notifications.notices import TaskNews
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.system.checks import Check
 from collegium.common.system.sandbox import Sandbox
@@ -47,6 +46,7 @@ from collegium.common.web.openapi import describe_routes
 from collegium.common.web.pagination import PagingDep
 from collegium.common.web.problems import install_error_handlers
 from contracts.api.base import ListPage
+from contracts.api.lifecycle import TaskStatus
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 
 Id = Annotated[int, fastapi.Path(ge=1, le=MAX_SAFE_INTEGER)]
@@ -120,7 +120,7 @@ class MachineApi:
     configure: Callable[[Path], tuple[ApiSettings | None, Sandbox]]
     read_startup_settings: Callable[[Path], object]
     read_health: Callable[[Path], Health]
-    read_tasks: Callable[[Path], list[TaskNews]]
+    read_tasks: Callable[[Path], Sequence[TaskStatus]]
     read_notify_settings: Callable[[Path], NotifySettings]
     apply_settings: Callable[[Path], None] | None = None
     run_in_background: Callable[[Path], None] | None = None

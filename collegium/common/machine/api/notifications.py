@@ -10,9 +10,10 @@ from typing import NoReturn
 from collegium.common.cli.output import CommandError
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.errors import translate_errors
-from collegium.common.notifications.notices import TaskNews, list_task_notices
+from collegium.common.notifications.notices import list_task_notices
 from collegium.common.notifications.notifier import INTERVAL_S, Notifier
 from collegium.common.web.errors import ApiError
+from contracts.api.lifecycle import TaskStatus
 from contracts.sanitize import sanitize_excerpt
 
 logger = logging.getLogger(__name__)
@@ -28,7 +29,7 @@ class NotifySettings:
 
 
 def start_notifier(
-    settings: NotifySettings, store: ApiStore, read_tasks: Callable[[], Sequence[TaskNews]]
+    settings: NotifySettings, store: ApiStore, read_tasks: Callable[[], Sequence[TaskStatus]]
 ) -> Notifier:
     """Send notices until this process exits. Call it inside the sandbox, which misses earlier threads.
 

@@ -31,7 +31,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.translator import get_translator
-from orchestrator.database.tables import AlertRecord
+from orchestrator.database.tables import WarningRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -118,9 +118,9 @@ def hub(scenario: Scenario) -> Hub:
 
 
 def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
-    hub.assert_get("/", "no-network", "problems", contains=message("alert-chain-never"))
+    hub.assert_get("/", "no-network", "problems", contains=message("overview-no_blocks-never"))
     scenario.set_up_council()
-    hub.assert_get("/", "no-network", "no-alerts")
+    hub.assert_get("/", "no-network", "no-waits")
     hub.assert_get("/networks", "networks-none")
     hub.assert_get("/tasks", "tasks-none")
     hub.assert_get("/tasks/new", "draft-no-template")
@@ -129,10 +129,10 @@ def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/ledger", "ledger-empty")
     hub.assert_get("/audit", "audit-empty")
     scenario.emit(events.NodeAdmitted(AARE, AARE, 1, scenario.time_unix_s))
-    hub.assert_get("/", "no-task", "no-alerts")
+    hub.assert_get("/", "no-task", "no-waits")
     with scenario.database.write() as unit:
-        unit.add(AlertRecord("nodes", "no round is requested"))
-    hub.assert_get("/", "no-task", "problems", contains=message("alert-maintenance"))
+        unit.add(WarningRecord("nodes", "no round is requested"))
+    hub.assert_get("/", "no-task", "problems", contains=message("overview-maintenance"))
 
 
 def test_a_network_from_its_invitation_to_its_dismissal(scenario: Scenario, hub: Hub) -> None:
@@ -140,7 +140,7 @@ def test_a_network_from_its_invitation_to_its_dismissal(scenario: Scenario, hub:
     hub.assert_get("/networks/invite", "invite")
     hub.assert_post("/networks/invite", "invite-created", network="Emme Clinics")
     number = request_enrolment(hub.services).check_number(DEPLOYMENT.registry_domain)
-    hub.assert_get("/", "decisions", "idle", contains=message("alert-enrolment", subject="Emme Clinics"))
+    hub.assert_get("/", "decisions", "idle", contains=message("overview-enrolment", subject="Emme Clinics"))
     hub.assert_get("/", "decisions-of-others", "idle", by="auditor")
     hub.assert_get("/networks", "networks", "networks-pending")
     hub.assert_get("/enrolments/1", "enrolment-pending")
@@ -172,13 +172,13 @@ def test_how_a_network_is(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get(page, "network-connected", contains=message("summary-network-connected", n=2))
     hub.assert_get(page, "network-member", node=BIRS)
     report_status(hub.services, AARE, days_left=9)
-    hub.assert_get(page, "network-certificate", contains="collegium node renew")
-    hub.assert_get("/", "decisions", "idle", node=AARE, contains=message("alert-own_certificate"))
+    hub.assert_get(page, "network-certificate_expiring", contains="collegium node renew")
+    hub.assert_get("/", "decisions", "idle", node=AARE, contains=message("overview-own_certificate_expiring"))
     report_status(hub.services, AARE, "model_missing", days_left=9)
     hub.assert_get(page, "network-site", contains=message("summary-network-site", n=1, total=2))
     hub.assert_get("/networks", "networks", "networks-unhealthy")
     hub.assert_get("/", "idle", "problems", contains=message("summary-problems", n=2))
-    hub.assert_get("/", "idle", "no-alerts", node=BIRS)
+    hub.assert_get("/", "idle", "no-waits", node=BIRS)
     scenario.time_unix_s += 3600
     hub.assert_get(page, "network-silent")
 
@@ -191,7 +191,7 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     hub.assert_get("/tasks/1", "task-waiting", contains=message("summary-task-waiting", n=2))
     hub.assert_get("/tasks/1/approval", "approval-requested", node=BIRS, contains="6,400")
     hub.assert_post("/tasks/1/approval", "approval-declined", node=BIRS, reason="Not our field")
-    hub.assert_get("/", "idle", "no-alerts", node=BIRS)
+    hub.assert_get("/", "idle", "no-waits", node=BIRS)
     scenario.approve(BIRS)
     hub.assert_get("/tasks/1/approval", "approval-approved", node=BIRS)
     scenario.approve(DOUBS)
@@ -201,7 +201,7 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     hub.assert_get(
         "/tasks/1", "task-stalled", contains=message("wait-no_collateral", who="Cassarate Care")[-20:]
     )
-    hub.assert_get("/", "idle", "problems", contains=message("alert-stalled", task=SPEC.name))
+    hub.assert_get("/", "idle", "problems", contains=message("overview-stalled", task=SPEC.name))
     scenario.track_waits()
     scenario.train(1)
     hub.assert_get(
@@ -209,7 +209,7 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
         "task-round",
         contains=message("summary-task-round", n=1, total=3, phase=message("phase-opening")),
     )
-    hub.assert_get("/", "training", "no-alerts", contains=message("summary-training", n=4))
+    hub.assert_get("/", "training", "no-waits", contains=message("summary-training", n=4))
     scenario.vote(1)
     hub.assert_get(
         "/tasks/1",
@@ -326,7 +326,7 @@ def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:
     scenario.emit(events.TaskStoppedEarly(TASK), events.TaskEnded(TASK, scenario.time_unix_s))
     hub.assert_get("/tasks/1", "task-loss", "task-stopped_early")
     hub.assert_get("/tasks", "tasks-over", contains=message("stage-stopped_early"))
-    hub.assert_get("/", "idle", "no-alerts")
+    hub.assert_get("/", "idle", "no-waits")
 
 
 def test_a_task_with_a_forged_round(scenario: Scenario, hub: Hub) -> None:
@@ -336,7 +336,7 @@ def test_a_task_with_a_forged_round(scenario: Scenario, hub: Hub) -> None:
         state = require_round(unit, TASK, 1)
         inputs = hash_aggregate_inputs(state.parent_digest, state.accepted)
         unit.add(AggregateRecord(build_state_key(state), inputs, SPEC.digest))
-    hub.assert_get("/", "idle", "problems", contains=message("alert-forged", round=1, task=SPEC.name))
+    hub.assert_get("/", "idle", "problems", contains=message("overview-forged", round=1, task=SPEC.name))
     hub.assert_get("/tasks/1", "forged", "task-forged")
     hub.assert_get("/tasks/1/rounds/1", "forged", "round-proposals", contains=message("void"))
     for path in ("/", "/tasks", "/tasks/1", "/tasks/1/rounds/1", "/models"):
@@ -430,10 +430,10 @@ def test_a_fine(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/tasks/1/rounds/1/void", "confirm-void")
     hub.assert_get("/", "decisions", "idle", node=BIRS)
     hub.assert_post(f"{first}/explanation", "fault-open", node=BIRS, reason="Power cut")
-    hub.assert_get("/", "idle", "no-alerts", node=BIRS)
+    hub.assert_get("/", "idle", "no-waits", node=BIRS)
     hub.assert_get("/", "decisions", "idle")
     hub.assert_post(f"{first}/ruling", "fault-open", reason="It has a generator")
-    hub.assert_get("/", "idle", "no-alerts")
+    hub.assert_get("/", "idle", "no-waits")
     scenario.emit(events.Waived(TASK, 1, BIRS, FINE))
     hub.assert_get(first, "fault-waived")
     scenario.play_round(2, WITHOUT_BIRS)
@@ -537,7 +537,7 @@ def test_the_audit_log(scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyP
             unit.execute(change)
         check_anew()
         hub.assert_get("/audit", summary, contains=contains)
-    assert message("alert-audit") in hub.browser().get("/").text
+    assert message("overview-audit_failed") in hub.browser().get("/").text
 
 
 def test_users_and_their_accounts(scenario: Scenario, hub: Hub) -> None:

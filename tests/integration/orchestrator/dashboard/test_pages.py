@@ -16,7 +16,7 @@ from fastapi.testclient import TestClient
 from fluent.syntax import ast, parse
 
 from contracts.api.identity import Role
-from contracts.api.lifecycle import Decision, TaskState, WaitCause
+from contracts.api.lifecycle import AbsenceCause, DetailedWait, LocalCause, TaskState, WaitCause
 from contracts.digests import sha256_digest
 from contracts.protocol import events
 from contracts.protocol.phase import Phase
@@ -26,7 +26,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.pages.overview import stream_changes
 from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, get_translator, negotiate_language
-from orchestrator.database.tables import AlertRecord
+from orchestrator.database.tables import WarningRecord
 from orchestrator.events.feed import EventFeed
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.sessions import SessionService
@@ -129,7 +129,7 @@ def test_an_operator_learns_nothing_private_of_other_networks(showcase: Showcase
         "Aare General",
         "Power cut",
         "no structured reports",
-        message("alert-enrolment", subject="Emme Clinics"),
+        message("overview-enrolment", subject="Emme Clinics"),
         "13.1",
     )
     paths = [path for _, _, path in showcase.pages()] + [f"/networks/{node}" for node in NAMES]
@@ -176,9 +176,11 @@ def test_who_signs_in_by_a_nodes_key_is_called_by_the_network(showcase: Showcase
 def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
     token = TokenService(showcase.scenario.database, showcase.scenario).issue("admin", "a program")
     found = showcase.browser("admin").get("/v1/overview", headers={"authorization": f"Bearer {token}"}).json()
-    kinds = [each["kind"] for each in (*found["decisions"], *found["problems"])]
-    assert kinds == ["fine", "action", "approvals", "enrolment", "withdrawal", "site", "certificate"]
-    assert re.findall(r'<li id="([a-z]+)-', showcase.browser("admin").get("/").text) == kinds[:5]
+    decisions = [each["cause"] for each in found["decisions"]]
+    assert decisions == ["fine", "signatures", "too_few_approvals", "enrolment", "withdrawal"]
+    assert [each["party"] for each in found["problems"]] == ["hospital", "network"]
+    assert found["problems"][1]["cause"] == "certificate_expiring"
+    assert re.findall(r'<li id="([a-z_]+)-', showcase.browser("admin").get("/").text) == decisions
 
 
 @pytest.mark.parametrize(
@@ -209,7 +211,7 @@ def test_nothing_from_outside_becomes_markup(scenario: Scenario) -> None:
         for subject in (*NAMES, SPEC.digest):
             unit[NameRepository].set_name(subject, hostile)
         unit[SpecRepository].upsert(SPEC.digest, SPEC).purpose = hostile
-        unit.add(AlertRecord("disk", hostile))
+        unit.add(WarningRecord("disk", hostile))
     comments, text = showcase.app.state.services[CommentService], CommentRequest(reason=hostile)
     comments.add(operator_principal(BIRS), "declined", (2, 0, BIRS), text)
     comments.add(operator_principal(BIRS), "explained", (TASK, 3, BIRS), text)
@@ -250,16 +252,18 @@ def test_what_holds_a_round_up_is_said(scenario: Scenario, browser: TestClient) 
     with scenario.database.write() as unit:
         unit.add(AbsenceNote(TASK, 1, Phase.TRAINING, DOUBS, "policy_refused", scenario.time_unix_s))
         unit.add(FlowerRunRecord(TASK, 1, scenario.time_unix_s, "out of memory", status="failed"))
-    assert message("absence-reason-policy_refused") in visible_text(browser.get("/tasks/1/rounds/1").text)
-    assert message("alert-coordinator-detail", detail="out of memory") in visible_text(browser.get("/").text)
+    assert message("missed-because-policy_refused") in visible_text(browser.get("/tasks/1/rounds/1").text)
+    assert message("overview-coordinator_failed-detail", detail="out of memory") in visible_text(
+        browser.get("/").text
+    )
     with scenario.database.write() as unit:
         unit.add(FlowerRunRecord(TASK, 1, scenario.time_unix_s, status="running"))
     scenario.track_waits(700)
     text = visible_text(browser.get("/").text)
     assert "out of memory" not in text
-    assert message("alert-stalled", task=SPEC.name) in text
+    assert message("overview-stalled", task=SPEC.name) in text
     assert 'data-summary="summary-stalled"' in browser.get("/").text
-    assert message("alert-chain") in text
+    assert message("overview-no_blocks") in text
 
 
 def test_sisters_share_a_seat_and_a_newcomer_waits_for_its_own(
@@ -396,9 +400,11 @@ def test_both_languages_have_the_same_texts_with_the_same_values() -> None:
 
 
 def test_every_cause_and_state_of_a_task_has_a_text() -> None:
-    families = {"wait": WaitCause, "decision": Decision, "state": TaskState}
+    families = {"wait": WaitCause, "missed-because": AbsenceCause, "state": TaskState}
     needed = {f"{prefix}-{each}" for prefix, values in families.items() for each in get_args(values)}
     assert needed - load_messages("en").keys() == set()
+    for cause in (*get_args(WaitCause), *get_args(AbsenceCause), *get_args(LocalCause)):
+        assert DetailedWait(party="hub", cause=cause).describe()
 
 
 def test_templates_have_no_words_of_their_own_and_no_text_is_left_over() -> None:

@@ -11,8 +11,7 @@ from fastapi.testclient import TestClient
 from sqlalchemy import select
 
 from collegium.common.access.audit_log import AuditLogRow
-from contracts.api.lifecycle import MAX_SITES, MAX_TASKS, MAX_WAITS, NetworkTask
-from contracts.api.tasks import LifecycleResponse
+from contracts.api.lifecycle import MAX_SITES, MAX_TASKS, MAX_WAITS, NetworkTask, TaskPart, TaskStatus
 from contracts.protocol import events
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import ChainError
@@ -63,8 +62,8 @@ class Hub:
     def report(self, node: str, decision: str, hospitals: dict[str, str], **changes: object) -> None:
         assert self.put(node, build_task_report(self.scenario, node, decision, hospitals, **changes)) == 200
 
-    def read(self, node: str | None = None) -> LifecycleResponse:
-        return LifecycleResponse.model_validate(self.client(node).get("/v1/tasks/1/lifecycle").json())
+    def read(self, node: str | None = None) -> TaskStatus:
+        return TaskStatus.model_validate(self.client(node).get("/v1/tasks/1/lifecycle").json())
 
     def waits(self, after_s: int = 2) -> set[str]:
         self.scenario.track_waits(after_s)
@@ -73,6 +72,10 @@ class Hub:
     def events(self, kind: str) -> list[dict[str, Any]]:
         with self.scenario.database.read() as unit:
             return list(unit.scalars(select(StreamRow.facts).filter_by(kind=kind)))
+
+
+def list_hospitals(network: TaskPart) -> list[tuple[str, str | None]]:
+    return [(each.state, each.waits[0].cause if each.waits else None) for each in network.parts or ()]
 
 
 @pytest.fixture
@@ -102,12 +105,12 @@ def test_each_network_is_awaited_for_its_own_reason_until_enough_have_signed(
         "approval-declined"
         in signed_in_client(scenario, hub.app, "operator", CASSARATE).get("/tasks/1/approval").text
     )
-    assert [each.decision for each in hub.read().networks] == ["ready", "approved", "refused", "offered"]
+    assert [each.state for each in hub.read().parts] == ["ready", "approved", "refused", "offered"]
 
     assert hub.client(DOUBS).put(f"/v1/tasks/1/refusals/{DOUBS}", json={"reason": "No data"}).is_success
     refusals = {"council too_few_networks", "Cassarate refused", "Doubs refused"}
     assert hub.waits() == {"Birs hospitals_not_ready", *refusals}
-    assert [hub.read(node).networks[3].reason for node in (None, DOUBS, BIRS)] == ["No data", "No data", None]
+    assert [hub.read(node).parts[3].reason for node in (None, DOUBS, BIRS)] == ["No data", "No data", None]
 
     hub.report(DOUBS, "approved", {"East": "ready", "West": "refused"})
     assert hub.waits() == {"Birs hospitals_not_ready", "Doubs working"}
@@ -133,8 +136,8 @@ def test_a_round_waits_for_those_who_work_and_says_why_the_others_do_not(
     hub.report(AARE, "ready", {"East": "ready", "West": "ready not_connected", "North": "refused"})
     assert hub.waits() == {"Aare working", "Cassarate working", "Doubs working"}
     own = hub.read(AARE)
-    assert own.round == 1
-    assert [(each.state, each.obstacle) for each in own.networks[0].hospitals or ()] == [
+    assert (own.state, own.round, own.parts[0].state) == ("in_round", 1, "in_round")
+    assert list_hospitals(own.parts[0]) == [
         ("in_round", None),
         ("refused", None),
         ("in_round", "not_connected"),
@@ -183,7 +186,7 @@ def test_a_pause_a_stopped_worker_and_the_end(scenario: Scenario, hub: Hub) -> N
     assert hub.put(AARE) == 200
     ended = hub.read()
     assert ended.waits == ()
-    assert [(each.state, each.obstacle) for each in ended.networks[0].hospitals or ()] == [
+    assert list_hospitals(ended.parts[0]) == [
         ("finished", None),
         ("refused", None),
     ]
@@ -195,14 +198,14 @@ def test_a_missing_model_shows_for_as_long_as_its_node_reports_it(scenario: Scen
     wait = {"party": "hospital", "name": "Aare East", "cause": "undelivered", "since_unix_s": 1}
     outage = {"party": "network", "name": "Aare", "cause": "server_unreachable", "since_unix_s": 2}
     hub.report(AARE, "ready", {"East": "ready undelivered", "West": "ready paused"}, waits=[wait, outage])
-    part = hub.read().networks[0]
-    assert [each.obstacle for each in part.hospitals or ()] == ["undelivered", None]
+    part = hub.read().parts[0]
+    assert list_hospitals(part) == [("finished", "undelivered"), ("finished", None)]
     assert [each.model_dump() for each in part.waits] == [wait, outage]
     page = signed_in_client(scenario, hub.app, "operator", AARE).get("/tasks/1").text
     assert 'data-wait="network-server_unreachable"' in page
     assert hub.put(AARE) == 200
-    part = hub.read().networks[0]
-    assert (part.waits, {each.obstacle for each in part.hospitals or ()}) == ((), {None})
+    part = hub.read().parts[0]
+    assert (part.waits, set(list_hospitals(part))) == ((), {("finished", None)})
 
 
 def test_a_wait_keeps_its_start_and_is_announced_once_across_restarts(scenario: Scenario, hub: Hub) -> None:
@@ -245,9 +248,7 @@ def test_reports_and_reads_are_cheap_and_leave_the_audit_log_alone(scenario: Sce
         task = build_task_report(scenario, AARE, decision, {"East": decision}).model_dump(mode="json")
         assert operator.put(f"/v1/nodes/{AARE}/sites", json={"sites": [], "tasks": [task]}).is_success
         with statements(scenario.database) as sent:
-            reports.append(
-                operator.get("/v1/tasks/1/lifecycle").json()["networks"][0]["hospitals"][0]["state"]
-            )
+            reports.append(operator.get("/v1/tasks/1/lifecycle").json()["parts"][0]["parts"][0]["state"])
         assert len(sent) <= 12
     assert reports == ["offered", "approved", "in_round"]
     with scenario.database.read() as unit:
@@ -263,11 +264,20 @@ def test_the_largest_report_is_accepted_and_what_is_left_out_is_deleted(scenario
         for number in range(MAX_TASKS)
     ]
     assert hub.put(AARE, *tasks) == 200
-    assert hub.read().networks[0].hospitals == (), "task 1 has another spec"
+    assert hub.read().parts[0].parts == (), "task 1 has another spec"
     assert hub.put(AARE, tasks[0], tasks[0]) == 422
     assert hub.put(AARE, tasks[0]) == 200
     with scenario.database.read() as unit:
         assert unit.count(TaskReport) == 1
+
+
+@pytest.mark.parametrize("extra", [{"detail": "free text"}, {"cause": "signatures"}, {"cause": "wrong_key"}])
+def test_a_report_cannot_hold_a_detailed_wait(scenario: Scenario, hub: Hub, extra: dict[str, str]) -> None:
+    scenario.set_up_task()
+    task = build_task_report(scenario, AARE, "offered", {}).model_dump(mode="json")
+    task["waits"] = [{"party": "network", "cause": "failed", "since_unix_s": 1} | extra]
+    response = hub.client(AARE).put(f"/v1/nodes/{AARE}/sites", json={"sites": [], "tasks": [task]})
+    assert response.status_code == 422
 
 
 def test_a_template_shows_who_has_agreed_or_refused_to_count(scenario: Scenario, hub: Hub) -> None:
@@ -276,10 +286,10 @@ def test_a_template_shows_who_has_agreed_or_refused_to_count(scenario: Scenario,
     hub.report(AARE, "approved", {"East": "ready", "West": "refused"}, task=None)
     hub.report(BIRS, "refused", {}, task=None)
     parts = hub.client().get(f"/v1/task-templates/{SPEC.digest}/networks").json()["items"]
-    assert [each["decision"] for each in parts] == ["approved", "refused", "offered", "offered"]
-    assert [each["state"] for each in parts[0]["hospitals"]] == ["ready", "refused"]
-    assert hub.read().networks[0].hospitals == (), "the task with the same spec is separate"
+    assert [each["state"] for each in parts] == ["approved", "refused", "offered", "offered"]
+    assert [each["state"] for each in parts[0]["parts"]] == ["ready", "refused"]
+    assert hub.read().parts[0].parts == (), "the task with the same spec is separate"
     form = {"step": "training", "go": "back", "draft": json.dumps({"task_template": SPEC.digest})}
     page = signed_in_client(scenario, hub.app, "admin").post("/tasks/new", data=form).text
-    assert f'id="counts-{BIRS}" data-decision="refused"' in page
+    assert f'id="counts-{BIRS}" data-part="refused"' in page
     assert 'data-state="refused"' in page

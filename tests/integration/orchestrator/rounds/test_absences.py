@@ -7,13 +7,12 @@ from typing import Any
 import pytest
 
 from contracts.digests import ZERO_DIGEST
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import IndexedEvent
 from orchestrator.chain.projection.rules import Ledger
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.rounds.absences import _EXPLANATIONS, build_absences
+from orchestrator.rounds.absences import build_absences
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -32,7 +31,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def note(node: str, reason: str) -> dict[str, object]:
-    return {"node": node, "reason": reason, "since_unix_s": SINCE_UNIX_S}
+    return {"party": "network", "node": node, "cause": reason, "since_unix_s": SINCE_UNIX_S}
 
 
 def test_absence_from_a_phase_is_reported_with_its_reason(rig: Rig) -> None:
@@ -45,14 +44,9 @@ def test_absence_from_a_phase_is_reported_with_its_reason(rig: Rig) -> None:
     # The other node may still be working.
     (absence,) = rig.auditor.get(ABSENCES).json()["items"]
     assert absence == response.json()["items"][0]
-    assert "policy" in absence.pop("explanation")
-    assert "collegium node status" in absence.pop("advice")
-    assert absence == {
-        "node": first,
-        "phase": "training",
-        "reason": "policy_refused",
-        "since_unix_s": SINCE_UNIX_S,
-    }
+    assert "collegium node status" in absence.pop("detail")
+    shown = {name: value for name, value in absence.items() if value is not None}
+    assert shown == note(first, "policy_refused") | {"task": 1, "round": 1, "phase": "training"}
     assert rig.coordinator.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
 
 
@@ -77,6 +71,8 @@ def test_only_drawn_nodes_are_recorded_once_each(rig: Rig) -> None:
     for body, status, code in (
         ([note(outside, "refused")], 403, "not_drawn"),
         ([note(drawn, "refused"), note(drawn, "no_reply")], 422, "invalid_request"),
+        ([note(drawn, "signatures")], 422, "invalid_request"),
+        ([note(drawn, "refused") | {"node": None}], 422, "invalid_request"),
         ([note(drawn, "whatever the node says")], 422, "invalid_request"),
         ([note(drawn, "refused") | {"explanation": "<b>"}], 422, "invalid_request"),
     ):
@@ -86,7 +82,3 @@ def test_only_drawn_nodes_are_recorded_once_each(rig: Rig) -> None:
     assert (
         rig.coordinator.put("/v1/tasks/1/rounds/9/absences/training", json={"items": []}).status_code == 404
     )
-
-
-def test_every_reason_has_an_explanation() -> None:
-    assert set(_EXPLANATIONS) == set(AbsenceReason)

@@ -45,7 +45,7 @@ def settle(rig: Rig) -> Any:
 
 
 def list_decisions(rig: Rig) -> list[str]:
-    return [each["kind"] for each in rig.get("/v1/overview")["decisions"]]
+    return [each["cause"] for each in rig.get("/v1/overview")["decisions"]]
 
 
 def test_a_task_stops_and_stays_stopped_after_a_restart_and_a_rebuild(rig: Rig) -> None:

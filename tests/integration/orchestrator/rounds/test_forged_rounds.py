@@ -34,8 +34,8 @@ def report(rig: Rig, state: Any, digest: str) -> None:
     rig.coordinator.put(f"{TASK}/rounds/{view.round}/aggregate", json=body).raise_for_status()
 
 
-def list_alerts(rig: Rig) -> list[int]:
-    rounds = [each["round"] for each in rig.get("/v1/overview")["problems"] if each["kind"] == "forged"]
+def list_forged(rig: Rig) -> list[int]:
+    rounds = [each["round"] for each in rig.get("/v1/overview")["problems"] if each["cause"] == "forged"]
     assert f"collegium_forged_rounds {len(rounds)}.0" in rig.admin.get("/metrics").text
     return rounds
 
@@ -53,7 +53,7 @@ def test_forged_model_and_its_descendants_are_withheld_until_voided(rig: Rig) ->
         rig.step()
 
     assert rig.get(f"{TASK}/rounds/4")["phase"] == "training", "nodes that refuse must not be fined"
-    assert list_alerts(rig) == [2]
+    assert list_forged(rig) == [2]
     with rig.database.read() as unit:
         events = [each.announcement for each in unit[StreamRepository].after(0, 10_000)]
     assert [each.round for each in events if each.kind == "round.forged"] == [2]
@@ -67,7 +67,7 @@ def test_forged_model_and_its_descendants_are_withheld_until_voided(rig: Rig) ->
     resumed = rig.play_round(5)
 
     assert resumed["parent_digest"] == good["aggregate_digest"]
-    assert list_alerts(rig) == []
+    assert list_forged(rig) == []
     assert rig.admin.get(f"/v1/models/{child['aggregate_digest']}").json()["code"] == "round_voided"
     card = rig.get(f"/v1/models/{resumed['aggregate_digest']}")
     assert [each["round"] for each in card["lineage"]] == [0, 1, 5]
@@ -89,7 +89,7 @@ def test_alert_ends_with_the_task_but_the_model_stays_withheld(rig: Rig) -> None
     rig.execute_action(Pause(task=1))
     rig.chain.mine(seconds=2 * 86_400)
     rig.step()
-    assert list_alerts(rig) == [1]
+    assert list_forged(rig) == [1]
     rig.execute_action(Cancel(task=1))
     rig.step()
-    assert (list_alerts(rig), rig.get("/v1/models")["items"]) == ([], [])
+    assert (list_forged(rig), rig.get("/v1/models")["items"]) == ([], [])

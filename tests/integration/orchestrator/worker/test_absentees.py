@@ -85,7 +85,7 @@ def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
     with hub.database.read() as unit:
         state = unit[ProjectionRepository].round(TASK, 1)
         assert state is not None
-        shown = {each.phase: each.reason for each in load_absences(unit, state) if each.node == ABSENT}
+        shown = {each.phase: each.cause for each in load_absences(unit, state) if each.node == ABSENT}
         (notice,) = list_notices(Consortium(unit, hub), "https://hub.example.org", 300)
     assert NAMES[ABSENT] in notice.text
     assert shown == dict.fromkeys(("training", "committing", "attesting"), "not_connected")

@@ -298,8 +298,8 @@ def test_fetch_refuses_a_forged_model_and_status_says_why(
 
     assert json.loads(fetched.stdout)["error"]["code"] == "aggregate_mismatch"
     assert not out.exists()
-    (alert,) = json.loads(run.invoke(app, ["status", *options]).stdout)["data"]["alerts"]
-    assert (alert["task"], alert["round"], alert["code"]) == (task, 1, "aggregate_mismatch")
+    (wait,) = json.loads(run.invoke(app, ["status", *options]).stdout)["data"]["waits"]
+    assert (wait["task"], wait["round"], wait["cause"]) == (task, 1, "forged")
 
 
 def test_message_dropped_by_the_hub_is_not_reported_as_success(

@@ -13,7 +13,6 @@ from flwr.app import ConfigRecord, RecordDict
 from collegium.common.hub_errors import HubUnavailableError
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
-from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import TaskView
@@ -114,7 +113,7 @@ def test_round_continues_without_an_absent_node(sim: Sim) -> None:
     sim.connections = {connection: node for connection, node in sim.connections.items() if node != absent}
 
     assert sim.coordinate() is Phase.FINAL
-    assert sim.hub.absences[Phase.TRAINING] == {absent: AbsenceReason.NOT_CONNECTED}
+    assert sim.hub.absences[Phase.TRAINING] == {absent: "not_connected"}
     assert absent not in sim.chain.proposals
     assert absent not in sim.chain.attestations
 
@@ -124,7 +123,7 @@ def test_failing_inner_job_affects_only_its_node(sim: Sim, monkeypatch: pytest.M
     monkeypatch.setattr(failing.inner, "train", _fail)
 
     assert sim.coordinate() is Phase.FINAL
-    assert sim.hub.absences[Phase.TRAINING] == {failing.address: AbsenceReason.INNER_FAILED}
+    assert sim.hub.absences[Phase.TRAINING] == {failing.address: "inner_failed"}
     assert sim.chain.proposals.keys() == set(sim.chain.proposers) - {failing.address}
 
 

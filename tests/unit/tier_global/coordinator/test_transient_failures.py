@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from contracts.api.lifecycle import DetailedWait
 from contracts.protocol.messages import Attestation, Opening, Proposal
 from contracts.protocol.phase import Phase
 from tests.support.global_sim import (
@@ -28,7 +29,7 @@ from tier_global.errors import InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase
 from tier_global.rounds.checks import HOLD_S, NodeChecks
 from tier_global.rounds.exchange import Reply, Request, RevealRequest
-from tier_global.rounds.hub_client import HttpHub, NodeAbsence
+from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import Stage
 from tier_global.signer.signing import KeySigner
 
@@ -280,7 +281,7 @@ def test_setting_the_clock_back_does_not_hold_a_request_longer(sim: Sim) -> None
 
 
 def test_absences_are_reported_although_the_clock_is_set_back() -> None:
-    clock, reported = _RewindingClock(), list[NodeAbsence]()
+    clock, reported = _RewindingClock(), list[DetailedWait]()
     hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: reported.extend(notes))
     view = SimpleNamespace(
         task=TASK, round=ROUND, phase=Phase.TRAINING, waiting_for=["0x" + "1" * 40], deadline_unix_s=2**40

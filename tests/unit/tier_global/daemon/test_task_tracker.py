@@ -147,7 +147,7 @@ def test_a_backups_decisions_cause_no_signature(node: Node) -> None:
 def connect_hub(node: Node, monkeypatch: pytest.MonkeyPatch, **own: object) -> Mock:
     """Give the node a hub that shows this as its network's part in every task."""
     part = Mock(node=node.config.address, **{"reason": None} | own)
-    hub = Mock(lifecycle=lambda _: Mock(waits=(), networks=[part]), task_templates=list)
+    hub = Mock(lifecycle=lambda _: Mock(waits=(), parts=[part]), task_templates=list)
     monkeypatch.setattr(HubLogin, "connect", lambda _: hub)
     monkeypatch.setattr(task_tracker, "download", Mock(side_effect=SetupError("no such file")))
     return hub

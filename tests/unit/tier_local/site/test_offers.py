@@ -16,7 +16,6 @@ from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tests.support.task_specs import changed, task_spec
-from tier_local.hospital.news import list_task_news
 from tier_local.hospital.operations import Hospital
 from tier_local.hospital.pause import pause_site
 from tier_local.learning.models.model_cache import model_path
@@ -85,8 +84,8 @@ class Network:
         # File times are coarser than these tests are fast.
         self.restart()
         reported, (own,) = self.exchange()[SPEC.digest], self.hospital.list_tasks()
-        assert (own.state, own.obstacle, own.since_unix_s) == tuple(dict(reported).values())
-        return own.state, own.obstacle
+        assert (own.state, own.own_cause, own.parts[0].since_unix_s) == tuple(dict(reported).values())
+        return own.state, own.own_cause
 
     def count_log_rows(self) -> int:
         with lock_egress_log(self.hospital.settings.state_folder) as log:
@@ -142,7 +141,7 @@ def test_rounds_and_the_end_reach_the_hospital(network: Network) -> None:
     assert [(each.state, each.round) for each in network.hospital.list_tasks()] == [("in_round", 2)]
     network.board.post(())
     network.exchange()
-    assert [(each.state, each.waits) for each in network.hospital.list_tasks()] == [("finished", [])]
+    assert [(each.state, each.waits) for each in network.hospital.list_tasks()] == [("finished", ())]
 
 
 def test_a_finished_task_waits_until_its_model_has_arrived(network: Network) -> None:
@@ -153,13 +152,13 @@ def test_a_finished_task_waits_until_its_model_has_arrived(network: Network) -> 
     )
     network.offer(is_over=True, waits=(other, own))
     (task,) = network.hospital.list_tasks()
-    assert (task.state, task.obstacle, task.waits) == ("finished", "undelivered", [own])
+    assert (task.state, task.own_cause, task.waits) == ("finished", "undelivered", (own,))
 
     outage = Wait(party="hub", cause="not_connected", since_unix_s=9)
     network.offer(is_over=True, waits=(other, own, outage))
-    assert network.hospital.list_tasks()[0].waits == [own, outage]
+    assert network.hospital.list_tasks()[0].waits == (own, outage)
     network.offer(is_over=True, waits=(other, outage))
-    assert [(each.obstacle, each.waits) for each in network.hospital.list_tasks()] == [(None, [])]
+    assert [(each.own_cause, each.waits) for each in network.hospital.list_tasks()] == [(None, ())]
 
 
 def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Network) -> None:
@@ -169,7 +168,7 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
     (folder := hospital.settings.state_folder / FINAL_MODELS_FOLDER).mkdir()
 
     def list_notices() -> list[str]:
-        return [each.key for each in list_task_notices(list_task_news(hospital), 0, 300)]
+        return [each.key for each in list_task_notices(hospital.list_tasks(), 0, 300)]
 
     def deliver(version: int) -> None:
         model = bytes([version]) * SPEC.parent_manifest.file_bytes
@@ -182,7 +181,7 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
     (first,) = list_notices()
     owed = Wait(party="hospital", name="one", cause="undelivered", since_unix_s=9)
     network.offer(is_over=True, waits=(owed,))
-    assert (hospital.list_tasks()[0].waits, list_notices()) == ([owed], [])
+    assert (hospital.list_tasks()[0].waits, list_notices()) == ((owed,), [])
     with pytest.raises(NotFoundError):
         hospital.describe_final_model(SPEC)
     with pytest.raises(NotFoundError):
@@ -200,8 +199,8 @@ def test_a_hospital_sees_that_its_network_has_refused(network: Network, has_appr
         network.approve()
     refusal = Wait(party="network", name="aurora", cause="refused", since_unix_s=9)
     network.offer(is_over=True, waits=(refusal,))
-    (task,), (news,) = network.hospital.list_tasks(), list_task_news(network.hospital)
-    assert (task.waits, news.waits) == ([refusal], [refusal] if has_approved else [])
+    (task,) = network.hospital.list_tasks()
+    assert (task.waits, task.select_notified_waits()) == ((refusal,), (refusal,) if has_approved else ())
 
 
 @pytest.mark.parametrize("refuser", ["one", "two"])
@@ -213,9 +212,9 @@ def test_a_hospital_sees_whether_its_refusal_keeps_the_network_out(network: Netw
         Wait(party="hospital", name=refuser, cause="refused", since_unix_s=8),
     ]
     network.offer(waits=(*refusals, Wait(party="hub", cause="not_connected", since_unix_s=9)))
-    (task,), (news,) = network.hospital.list_tasks(), list_task_news(network.hospital)
-    assert (task.state, task.waits) == ("refused", refusals if refuser == "one" else [])
-    assert not news.waits
+    (task,) = network.hospital.list_tasks()
+    assert (task.state, list(task.waits)) == ("refused", refusals if refuser == "one" else [])
+    assert not task.select_notified_waits()
 
 
 def test_a_refusal_is_repeated_after_the_end(network: Network) -> None:

@@ -13,7 +13,7 @@ from pydantic import TypeAdapter, ValidationError
 from collegium.common.database.unit_of_work import Database
 from collegium.common.http.ca_bundle import CA_VARIABLE
 from collegium.common.notifications.destinations import send_test
-from collegium.common.notifications.notices import Notice, NotifyUrls, TaskNews, list_task_notices
+from collegium.common.notifications.notices import Notice, NotifyUrls, list_task_notices
 from collegium.common.notifications.notifier import (
     INTERVAL_S,
     KEPT_DAYS,
@@ -25,7 +25,7 @@ from collegium.common.notifications.notifier import (
 from collegium.common.notifications.tables import SentNotice
 from collegium.common.system.sandbox import Sandbox
 from collegium.common.system.settings_file import InvalidSettingsError
-from contracts.api.lifecycle import Wait
+from contracts.api.lifecycle import TaskStatus, Wait
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import describe_validation_error
 from tests.support.certificates import self_signed
@@ -113,7 +113,17 @@ def test_only_lasting_obstacles_are_stuck_and_names_carry_no_markup() -> None:
         Wait(party="network", name="busy", cause="working", since_unix_s=0),
     ]
     name = "<a href='https://x.example'>\r\nBcc: @everyone [x](y)\u202e" + "x" * 1000
-    turn, stuck = list_task_notices([TaskNews(1, name, waits, "is here", ("hospital", "north"))], 300, 300)
+    task = TaskStatus(
+        party="hospital",
+        party_name="north",
+        task=1,
+        name=name,
+        spec_digest="0x" + "1" * 64,
+        state="offered",
+        round=None,
+        waits=waits,
+    )
+    turn, stuck = list_task_notices([task], 300, 300)
     quoted = turn.text.split('"')[1]
     assert (len(quoted), set(quoted) & set("<>'/:.@[]()\r\n\u202e")) == (100, set())
     assert "evil·example" in stuck.text

@@ -89,9 +89,10 @@ def approve(*arguments: object, typed: str = "") -> Result:
     return run("approve", "--dataset", "default", *accepted, *arguments, typed=typed)
 
 
-def obstacles() -> dict[str, str | None]:
+def list_own_causes() -> dict[str, str | None]:
     return {
-        row["digest"]: row["obstacle"] for row in json.loads(run("tasks", "--json").stdout)["data"]["tasks"]
+        row["spec_digest"]: next((each["cause"] for each in row["parts"][0]["waits"]), None)
+        for row in json.loads(run("tasks", "--json").stdout)["data"]["tasks"]
     }
 
 
@@ -103,7 +104,7 @@ def test_a_new_site_refuses_every_task_before_it_opens_a_record(
     for file in hospital.data_folder.iterdir():
         file.unlink()
     assert decode_refusal_rule(send(hospital, SPEC, kind=kind, type=preliminary or kind)) is Rule.TASKS
-    assert obstacles() == {SPEC.digest: "decision"}
+    assert list_own_causes() == {SPEC.digest: "decision"}
 
 
 def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSettings) -> None:
@@ -112,7 +113,7 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
     assert decode_failure(send(hospital, SPEC)) is None
     reseeded = make_spec(training=TRAINING | {"seed": 2})
     assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
-    assert obstacles() == {SPEC.digest: None, reseeded.digest: "decision"}
+    assert list_own_causes() == {SPEC.digest: None, reseeded.digest: "decision"}
 
     running = SitePolicy(hospital.site_file(), TransportDouble()).admit(build_request(SPEC))
     assert run("revoke", SPEC.digest).exit_code == 0
@@ -143,15 +144,15 @@ def test_an_offered_task_needs_no_file(hospital: HospitalSettings) -> None:
     send(hospital, OTHER)
     assert json.loads(approve("--json", typed="yes\n").stdout)["error"]["code"] == "several_offers"
     assert approve("--spec", SPEC.digest, "--yes").exit_code == 0
-    assert obstacles() == {SPEC.digest: None, OTHER.digest: "decision"}
+    assert list_own_causes() == {SPEC.digest: None, OTHER.digest: "decision"}
 
 
 def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
     assert approve(SPEC.digest[2:], "--yes").exit_code == 0
-    assert obstacles() == {SPEC.digest: None}
+    assert list_own_causes() == {SPEC.digest: None}
     assert run("revoke", SPEC.digest[2:].upper()).exit_code == 0
-    assert obstacles() == {SPEC.digest: "decision"}
+    assert list_own_causes() == {SPEC.digest: "decision"}
 
 
 @pytest.mark.parametrize(
@@ -221,7 +222,7 @@ def test_an_approval_expires(hospital: HospitalSettings) -> None:
         admit_after(2)
     assert caught.value.rule is Rule.EXPIRED
     set_policy(hospital, grants={SPEC.digest: GRANT | {"expires_unix_s": 1}}, share_egress_summary=True)
-    assert obstacles() == {SPEC.digest: "approval_expired"}
+    assert list_own_causes() == {SPEC.digest: "approval_expired"}
     assert decode_heartbeat(hospital.name, send(hospital, SPEC)).summary is None
 
 
