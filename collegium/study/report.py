@@ -91,8 +91,7 @@ class Study:
         """Return the settings that define the training, under the spec's own keys."""
         spec = self.spec.model_dump(mode="json", exclude={"manifest"}, exclude_none=True)
         sections = {"data.options": spec["data"].get("options")} | {
-            name: spec.get(name)
-            for name in ("adapter", "training", "aggregation", "outer_optimiser", "compression", "privacy")
+            name: spec.get(name) for name in ("adapter", "training", "aggregation", "compression", "privacy")
         }
         return {
             name: ", ".join(f"{key} = {json.dumps(each, ensure_ascii=False)}" for key, each in values.items())

@@ -149,7 +149,7 @@ class ArtifactChecks:
     def aggregate_digest(
         self, round_number: int, parent_digest: str, accepted: Sequence[AcceptedAdapter]
     ) -> str:
-        """Recompute a round's aggregate with the task's rule and outer optimiser, and return its digest.
+        """Recompute a round's aggregate with the task's rule, and return its digest.
 
         Args:
             round_number: The round, for error messages.
@@ -214,8 +214,7 @@ class ArtifactChecks:
             self._cache.put(inputs, artifact.digest)
 
     def _read_parent(self, artifact: _Artifact) -> Parent:
-        max_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
-        data = self._read_limited(artifact, max_bytes)
+        data = self._read_limited(artifact, self.spec.manifest.file_bytes)
         try:
             parent = read_parent(self.spec, artifact.digest, data)
         except InvalidAdapterError as error:

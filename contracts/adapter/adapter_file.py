@@ -1,11 +1,9 @@
 """Reading and writing adapter files with only a few tensors in memory at a time."""
 
-import copy
 import mmap
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Self
 
 import numpy as np
 
@@ -39,12 +37,6 @@ class FileTensors(Mapping[str, FloatArray]):
             self._map = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         self.data = memoryview(self._map)[start_bytes:]
         self._views = manifest.views(self.data)
-
-    def subset(self, names: Iterable[str], prefix: str = "") -> Self:
-        """Return a view of the tensors ``prefix + name`` for each of ``names``, keyed by ``name``."""
-        subset = copy.copy(self)
-        subset._views = {name: self._views[prefix + name] for name in names}
-        return subset
 
     def __getitem__(self, name: str) -> FloatArray:
         self._map.madvise(mmap.MADV_DONTNEED)

@@ -33,9 +33,6 @@ Tensors = Mapping[str, FloatArray]
 """Tensor name → float32 or float16 array."""
 NamedTensor = tuple[str, FloatArray]
 
-MOMENTUM_PREFIX = "outer_momentum."
-"""Name prefix of the outer optimiser's tensors. Parents may contain them; proposals never do."""
-
 DtypeName = Literal["F32", "F16"]
 
 _NUMPY_DTYPE: dict[DtypeName, np.dtype[np.float32] | np.dtype[np.float16]] = {
@@ -108,18 +105,6 @@ class Manifest(SpecModel):
                 for name in sorted(tensors)
             )
         )
-
-    def with_momentum(self) -> "Manifest":
-        """Return this manifest plus one float32 momentum tensor for each of its tensors.
-
-        Raises:
-            ValueError: A prefixed name is too long, or there are too many tensors.
-        """
-        momentum = (
-            TensorSpec(name=MOMENTUM_PREFIX + tensor.name, dtype="F32", shape=tensor.shape)
-            for tensor in self.tensors
-        )
-        return Manifest(tensors=tuple(sorted((*self.tensors, *momentum), key=lambda tensor: tensor.name)))
 
     @property
     def file_bytes(self) -> int:
@@ -265,23 +250,6 @@ class Manifest(SpecModel):
         file.check_digest()
         if not_finite is not None:
             raise NonFiniteError(f"tensor {not_finite} holds NaN or an infinity")
-
-    def extract_from(self, source: "Manifest", chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield an adapter file with only this manifest's tensors, copied from a file that has more.
-
-        Bytes are copied without validation.
-
-        Args:
-            source: The manifest of the input file; a superset of this one.
-            chunks: The input file's contents.
-        """
-        file, wanted = ChunkReader(chunks), set(self.tensors)
-        file.read(len(source.file_header()))
-        yield self.file_header()
-        for spec in source.tensors:
-            for values in file.iter_read(spec.size_bytes):
-                if spec in wanted:
-                    yield values
 
     def _raise_diagnosis(self, data: Buffer) -> NoReturn:
         """Raise the most specific error for a file whose header or size is not canonical."""

@@ -1,4 +1,4 @@
-"""Task spec models for the aggregation rules and outer optimisers.
+"""Task spec models for the aggregation rules.
 
 Every numeric parameter is an integer with its unit in its name, so that a spec has one canonical form and
 every machine starts from the same number. ``contribution`` maps each rule to the function that runs it and
@@ -158,31 +158,6 @@ AggregationRule = Annotated[
     | ClosestMajority,
     Field(discriminator="rule"),
 ]
-
-
-class NoOuterOptimiser(SpecModel):
-    """No outer optimiser: the aggregate becomes the next parent."""
-
-    name: Literal["none"] = "none"
-
-
-class Momentum(SpecModel):
-    """SGD with momentum, one step per round."""
-
-    name: Literal["momentum"]
-    momentum_millionths: Annotated[int, Field(ge=0, lt=MILLION)]
-    learning_rate_millionths: Annotated[int, Field(ge=1, le=10 * MILLION)]
-
-
-class Nesterov(SpecModel):
-    """SGD with Nesterov momentum, one step per round."""
-
-    name: Literal["nesterov"]
-    momentum_millionths: Annotated[int, Field(ge=0, lt=MILLION)]
-    learning_rate_millionths: Annotated[int, Field(ge=1, le=10 * MILLION)]
-
-
-OuterOptimiser = Annotated[NoOuterOptimiser | Momentum | Nesterov, Field(discriminator="name")]
 
 
 def get_weighting(rule: AggregationRule) -> Weights:

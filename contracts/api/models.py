@@ -158,7 +158,6 @@ class ModelCardResponse(ResponseModel):
     adapter_bytes: int
     strata: int
     rule: str
-    outer_optimiser: str
     lineage: tuple[AncestorResponse, ...]
     contributions: tuple[ContributionResponse, ...]
     networks: tuple[ContributorResponse, ...]

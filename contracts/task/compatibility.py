@@ -55,7 +55,6 @@ class Feature(Enum):
     UPDATE_SPACE = 'the aggregation space "updates"', "aggregation.space"
     COORDINATE_WISE = "coordinate_median or trimmed_mean", "aggregation.rule"
     NETWORK_WEIGHTS = "weighting networks by size", "aggregation.rule"
-    OUTER_OPTIMISER = "an outer optimiser", "outer_optimiser"
     # Of a model.
     FLOAT32 = "a causal language model in float32", ""
     BATCH_NORM = "batch normalization", ""
@@ -119,7 +118,6 @@ CONFLICTS = (
     Conflict((_F.UPDATE_SPACE, _F.FREEZE_A), 'use "factors", which is then exact'),
     Conflict((_F.UPDATE_SPACE, _F.TRAINED_TOKENS), 'use "factors"'),
     Conflict((_F.UPDATE_SPACE, _F.NO_LORA_PRODUCT), 'use "factors"'),
-    Conflict((_F.UPDATE_SPACE, _F.OUTER_OPTIMISER), 'it refits the factors every round; use "factors"'),
     Conflict((_F.UPDATE_SPACE, _F.COORDINATE_WISE), 'they sort the stored values; use "factors"'),
     # A hospital's workers and devices
     Conflict((_F.WORKERS, _F.PLUGIN_TRAINER), "remove [workers]"),

@@ -132,7 +132,6 @@ def can_average_updates(given: Settings) -> bool:
         Feature.NO_LORA_PRODUCT: get_setting(given, "adapter.method") not in ("lora", "rslora"),
         Feature.FREEZE_A: bool(get_setting(given, "adapter.freeze_a")),
         Feature.TRAINED_TOKENS: bool(get_setting(given, "adapter.trainable_token_indices")),
-        Feature.OUTER_OPTIMISER: get_setting(given, "outer_optimiser.name", "none") != "none",
         Feature.COORDINATE_WISE: get_setting(given, "aggregation.rule") in COORDINATE_WISE_RULES,
     }
     return find_conflict(features) is None

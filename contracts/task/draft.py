@@ -49,8 +49,6 @@ _DECIMALS = {
     "aggregation.ridge": "aggregation.ridge_millionths",
     "aggregation.max_norm": "aggregation.max_norm_millionths",
     "aggregation.smoothing": "aggregation.smoothing_millionths",
-    "outer_optimiser.momentum": "outer_optimiser.momentum_millionths",
-    "outer_optimiser.learning_rate": "outer_optimiser.learning_rate_millionths",
 }
 _OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote_examples")
 """TOML has no null, so ``false`` turns these recommendations off."""

@@ -101,7 +101,7 @@ def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors, reco
 
     Args:
         spec: The task.
-        parent: The adapter that the round started from, without momentum.
+        parent: The adapter that the round started from.
         adapter: The trained adapter.
         records: The network's training records, or 0 if they are withheld. The file states two significant
             digits, and only if the task weights networks by size.
@@ -128,7 +128,7 @@ def decode_proposal(spec: TaskSpec, parent: Tensors, data: Buffer) -> Tensors:
 
     Args:
         spec: The task.
-        parent: The adapter that the round started from, without momentum.
+        parent: The adapter that the round started from.
         data: The file's contents; may be a memory map.
 
     Returns:
@@ -151,7 +151,7 @@ def open_proposal(spec: TaskSpec, parent: Tensors, path: Path) -> Tensors:
 
     Args:
         spec: The task.
-        parent: The adapter that the round started from, without momentum.
+        parent: The adapter that the round started from.
         path: The proposal file. It must stay in place while the result is in use.
 
     Raises:

@@ -24,7 +24,7 @@ from contracts.task import TaskSpec
 
 
 class Recipe(BaseModel):
-    """An adapter described as steps towards proposals, or as an aggregate without the outer optimiser.
+    """An adapter described as steps towards proposals, or as their aggregate.
 
     Attributes:
         proposals: The proposal files' digests, in ascending order of their nodes' addresses.

@@ -14,15 +14,9 @@ import rfc8785
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
-from contracts.adapter.manifest import MOMENTUM_PREFIX, Manifest
+from contracts.adapter.manifest import Manifest
 from contracts.aggregation.factors import validate_lora_shapes
-from contracts.aggregation.spec import (
-    COORDINATE_WISE_RULES,
-    AggregationRule,
-    NoOuterOptimiser,
-    OuterOptimiser,
-    get_weighting,
-)
+from contracts.aggregation.spec import COORDINATE_WISE_RULES, AggregationRule, get_weighting
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms, convert_nats
@@ -38,6 +32,19 @@ from contracts.task.training import BUILTIN_TRAINER, Training
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
+
+
+class NoOuterOptimiser(SpecModel):
+    """The only value that `outer_optimiser` may have."""
+
+    name: Literal["none"] = "none"
+
+    @model_validator(mode="before")
+    @classmethod
+    def _refuse_optimisers(cls, value: object) -> object:
+        if isinstance(value, dict) and value.get("name", "none") != "none":
+            raise ValueError("outer optimisers were removed in release 0.3.0; delete this key")
+        return value
 
 
 class TaskSpec(SpecModel):
@@ -69,7 +76,8 @@ class TaskSpec(SpecModel):
     min_improvement_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
     """Likewise, the default for the improvement below which the task stops early."""
     aggregation: AggregationRule
-    outer_optimiser: OuterOptimiser = NoOuterOptimiser()
+    outer_optimiser: NoOuterOptimiser = NoOuterOptimiser()
+    """Has no effect. Specs that state it keep their digests."""
     compression: Compression = NoCompression()
 
     @field_validator("example")
@@ -81,14 +89,6 @@ class TaskSpec(SpecModel):
         if example is not None and data and data.labels and example.completion not in data.labels:
             raise ValueError("the example's completion must be one of the labels")
         return example
-
-    @model_validator(mode="after")
-    def _check_parent_manifest(self) -> Self:
-        reserved = [t.name for t in self.manifest.tensors if t.name.startswith(MOMENTUM_PREFIX)]
-        if reserved:
-            raise ValueError(f"the tensor name prefix {MOMENTUM_PREFIX} is reserved for the outer optimiser")
-        _ = self.parent_manifest
-        return self
 
     @model_validator(mode="after")
     def _check_compatibility(self) -> Self:
@@ -169,7 +169,6 @@ class TaskSpec(SpecModel):
             Feature.UPDATE_SPACE: self.aggregation.space == "updates",
             Feature.COORDINATE_WISE: self.aggregation.rule in COORDINATE_WISE_RULES,
             Feature.NETWORK_WEIGHTS: get_weighting(self.aggregation) == "size",
-            Feature.OUTER_OPTIMISER: not isinstance(self.outer_optimiser, NoOuterOptimiser),
         }
 
     # What differential privacy means for other code, which asks these instead of testing `privacy`.
@@ -249,13 +248,6 @@ class TaskSpec(SpecModel):
         if self.max_rounds is not None and terms.rounds > self.max_rounds:
             raise InvalidTermsError(f"the task's privacy budget covers only {self.max_rounds} rounds")
         return terms
-
-    @property
-    def parent_manifest(self) -> Manifest:
-        """The tensor names, shapes and dtypes of a round's result: the adapter plus any server momentum."""
-        if isinstance(self.outer_optimiser, NoOuterOptimiser):
-            return self.manifest
-        return self.manifest.with_momentum()
 
     @classmethod
     def parse(cls, data: bytes) -> Self:

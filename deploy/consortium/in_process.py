@@ -171,7 +171,7 @@ class InProcessConsortium:
                 if tally.accepted
             ]
             digest = scoring.write_next_parent(state.files, spec, parent.digest, accepted)
-            candidate = scoring.describe_next_parent(state.files, spec, parent.digest, accepted, digest)
+            candidate = scoring.describe_next_parent(state.files, spec, parent.digest, accepted)
             scores = self._run_each(partial(self._attest, state, candidate), voters)
             attestations = [(digest, score) for score in scores.values()]
             phase, _ = settlement.decide_outcome(attestations, len(voters))

@@ -12,7 +12,6 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles
-from contracts.task.parent import extract_adapter
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
@@ -59,7 +58,7 @@ def poison_adapter(parent: Tensors, trained: Tensors, attack: str = "poison") ->
 def _scale_update(job: Job, files: JobFiles, out: Path, attack: str) -> None:
     spec = job.spec
     manifest = spec.manifest
-    parent = extract_adapter(spec, files[job.parent_digest].read_bytes())
+    parent = spec.manifest.decode(files[job.parent_digest].read_bytes())
     adapter_file = out / ADAPTER_FILE
     trained = manifest.decode(adapter_file.read_bytes())
     poisoned = poison_adapter(parent, trained, attack)

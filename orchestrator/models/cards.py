@@ -31,7 +31,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         ("size", f"{card.adapter_bytes} bytes"),
         ("task spec", card.spec_digest),
         ("strata", card.strata),
-        ("aggregation", f"{card.rule}, outer optimiser {card.outer_optimiser}"),
+        ("aggregation", card.rule),
     )
     lineage = ((each.round, each.digest, each.proposed, each.accepted) for each in card.lineage)
     contributions = (

@@ -103,7 +103,6 @@ def build_model_card(
         adapter_bytes=spec.manifest.file_bytes,
         strata=len(get_strata(spec.data)),
         rule=spec.aggregation.rule,
-        outer_optimiser=spec.outer_optimiser.name,
         lineage=(
             AncestorResponse(round=0, digest=terms.initial_adapter_digest, proposed=0, accepted=0),
             *(

@@ -21,7 +21,7 @@ class SpecMetadata(Record):
     purpose: Mapped[str | None] = mapped_column(Text, default=None)
     requested_nodes: Mapped[list[str]] = mapped_column(JSON, default_factory=list)
     source_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
-    """The model that the initial adapter was extracted from, if its digest differs."""
+    """The model from which release 0.2.0 extracted the initial adapter. Withdrawals are traced through it."""
     task_template: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
     plugin_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
 

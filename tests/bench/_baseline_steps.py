@@ -11,7 +11,6 @@ import time
 from pathlib import Path
 
 from contracts.task import TaskSpec
-from contracts.task.parent import extract_adapter
 from tier_local.learning.data.records import TRAINING_FILE, read_records
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.models import model_cache as cache
@@ -28,7 +27,7 @@ def main(spec_file: str, parent_file: str, model_cache: str, data_folder: str, r
     imports_s = time.perf_counter() - start_s
     spec = TaskSpec.parse(Path(spec_file).read_bytes())
     data = Path(parent_file).read_bytes()
-    parent = extract_adapter(spec, data)
+    parent = spec.manifest.decode(data)
     start_s = time.perf_counter()
     base = cache.find(spec.base_model, Path(model_cache))
     encoder = Encoder(load_tokenizer(base), spec.data)

@@ -22,12 +22,10 @@ from tier_global.node.status import find_forged_rounds
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.exchange import AttestRequest, TrainRequest
 
-MOMENTUM = {"name": "nesterov", "momentum_millionths": 100_000, "learning_rate_millionths": 700_000}
-
 
 @pytest.fixture
 def consortium(make_world: Callable[..., World], tmp_path: Path) -> Iterator[Consortium]:
-    spec = changed(SPEC, aggregation={"rule": "mean"}, outer_optimiser=MOMENTUM)
+    spec = changed(SPEC, aggregation={"rule": "mean"})
     with hub_on(make_world(groups=(1, 2, 3)), tmp_path) as hub, serving(hub) as url:
         yield Consortium(hub, url, tmp_path, spec, rounds=3)
 

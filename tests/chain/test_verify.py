@@ -203,19 +203,15 @@ def test_rounds_without_a_quorum_are_ok(make_driver: Callable[..., ChainDriver])
     assert [view.phase.label for view in verdict.rounds] == ["aborted"] * 4
 
 
-def test_weights_and_an_outer_optimiser_are_recomputed(make_driver: Callable[[], ChainDriver]) -> None:
+def test_weights_are_recomputed(make_driver: Callable[[], ChainDriver]) -> None:
     driver = make_driver()
-    outer = {"name": "momentum", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
-    spec = {"aggregation": {"rule": "weighted_mean"}, "outer_optimiser": outer}
+    spec = {"aggregation": {"rule": "weighted_mean"}}
     task = driver.create_task(rounds=3, spec=spec)
     for _ in range(2):
         driver.play(task, driver.open_round(task), RoundScript())
     verdict = verify(driver, task)
     assert verdict.ok, verdict.wrong
     assert [checked.phase.label for checked in verdict.rounds] == ["final", "final"]
-    parent = driver.path(verdict.rounds[1].parent_digest).read_bytes()
-    manifests = driver.specs[task]
-    assert len(parent) == manifests.parent_manifest.file_bytes > manifests.manifest.file_bytes
 
 
 # Artifacts

@@ -16,9 +16,8 @@ from pydantic import TypeAdapter
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.inner_products import factor_gram_matrix, pairwise_sum, squared_distances
-from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.sorting import comparators
-from contracts.aggregation.spec import AggregationRule, Momentum, Nesterov
+from contracts.aggregation.spec import AggregationRule
 
 RULES = TypeAdapter[AggregationRule](AggregationRule)
 ALL_RULES: list[dict[str, Any]] = [
@@ -279,38 +278,3 @@ def test_sorting_network_sorts_all_inputs(count: int) -> None:
         rows[i], rows[j] = np.minimum(rows[i], rows[j]), np.maximum(rows[i], rows[j])
     assert all((low <= high).all() for low, high in pairwise(rows))
     assert len(comparators(16)) == 63
-
-
-OPTIMISERS = st.builds(
-    lambda kind, momentum, rate: kind(
-        name=kind.__name__.lower(), momentum_millionths=momentum, learning_rate_millionths=rate
-    ),
-    st.sampled_from([Momentum, Nesterov]),
-    st.integers(0, 999_999),
-    st.integers(1, 10_000_000),
-)
-
-
-@given(cases(st.floats(-100, 100, width=16)), OPTIMISERS)
-def test_outer_step_matches_a_pure_python_reference(
-    case: tuple[list[Contribution], Tensors], optimiser: Momentum | Nesterov
-) -> None:
-    contributions, parent = case
-    aggregated = contributions[0].tensors
-    before: Tensors = {
-        name: (contributions[-1].tensors[name] * np.float32(0.5)).astype(np.float32) for name in SHAPES
-    }
-    ahead = isinstance(optimiser, Nesterov)
-    beta, rate = optimiser.momentum_millionths / 1e6, optimiser.learning_rate_millionths / 1e6
-    momentum = new_momentum(optimiser, parent, aggregated, before)
-    result = step(optimiser, parent, aggregated, momentum)
-    for name in SHAPES:
-        assert momentum[name].dtype == np.float32
-        expected_momentum, expected = [], []
-        for p, a, v in zip(parent[name].flat, aggregated[name].flat, before[name].flat, strict=True):
-            gradient = float(p) - float(a)
-            velocity = float(np.float32(gradient + beta * float(v)))
-            expected_momentum.append(velocity)
-            expected.append(float(p) - rate * (beta * velocity + gradient if ahead else velocity))
-        assert momentum[name].tobytes() == cast(expected_momentum, momentum[name])
-        assert result[name].tobytes() == cast(expected, parent[name])

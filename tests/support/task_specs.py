@@ -44,8 +44,8 @@ def task_spec(manifest: Manifest | None = None, **parts: Any) -> TaskSpec:
 
 
 def build_final_model(spec: TaskSpec) -> bytes:
-    """Return a file that the task's last round could have produced, with any momentum."""
-    manifest = spec.parent_manifest
+    """Return a file that the task's last round could have produced."""
+    manifest = spec.manifest
     return bytes(
         manifest.encode(
             {name: np.full(each.shape, 0.01, each.dtype) for name, each in manifest.layouts.items()}

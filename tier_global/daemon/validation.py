@@ -159,7 +159,7 @@ def _download_model(
     verify_model(config, hub := connect_hub(config, token), task, state)
     with TemporaryDirectory() as scratch:
         spec = RoundFiles(Path(scratch), hub).spec(state.terms.spec_digest)
-        hub.download(state.parent_digest, model := Path(scratch, "model"), spec.parent_manifest.file_bytes)
+        hub.download(state.parent_digest, model := Path(scratch, "model"), spec.manifest.file_bytes)
         yield spec, model
 
 

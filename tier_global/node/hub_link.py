@@ -2,9 +2,9 @@
 
 import json
 import math
+import shutil
 import time
 from collections.abc import Callable
-from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -24,7 +24,6 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn, parse_domain
 from contracts.protocol.views import TaskView
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.task.parent import extract_adapter
 from contracts.task.peft_config import (
     PEFT_CONFIG_FILE,
     PEFT_WEIGHTS_FILE,
@@ -47,7 +46,6 @@ from tier_global.rounds.hub_client import HttpHub
 
 SIGN_IN_INTERVAL_S = 3_300.0
 """Just under a token's lifetime of one hour, because each sign-in adds a row to the hub's audit log."""
-_CHUNK_BYTES = 1 << 20
 _SIGN_IN_TIMEOUT_S = 20.0
 _SIGN_IN_BACKOFF_S = 30.0
 
@@ -140,13 +138,13 @@ def download_model(hub: HttpHub, task: int, state: TaskView, folder: Path) -> tu
     hub.download(state.terms.spec_digest, spec_file, MAX_SPEC_BYTES)
     spec = TaskSpec.parse(spec_file.read_bytes())
     hub.download_validation(task, state.parent_digest, folder)
-    hub.download(state.parent_digest, adapter_file, spec.parent_manifest.file_bytes)
+    hub.download(state.parent_digest, adapter_file, spec.manifest.file_bytes)
     export_for_peft(spec, adapter_file)
     return spec_file, adapter_file
 
 
 def export_for_peft(spec: TaskSpec, adapter_file: Path) -> None:
-    """Write PEFT's config and weights next to a round's result, without the outer optimizer's momentum."""
+    """Write PEFT's config and weights next to a round's result."""
     config_file, weights_file = map(adapter_file.with_name, (PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE))
     # An earlier export must not pass for this one.
     for file in (config_file, weights_file):
@@ -154,11 +152,10 @@ def export_for_peft(spec: TaskSpec, adapter_file: Path) -> None:
     if (config := build_peft_config(spec)) is None:
         return
     if spec.adapter.method == "p_tuning":
-        atomic_write(weights_file, encode_virtual_tokens(extract_adapter(spec, adapter_file.read_bytes())))
+        atomic_write(weights_file, encode_virtual_tokens(spec.manifest.decode(adapter_file.read_bytes())))
     else:
         with adapter_file.open("rb") as source, atomic_writer(weights_file) as target:
-            chunks = iter(partial(source.read, _CHUNK_BYTES), b"")
-            target.writelines(spec.manifest.extract_from(spec.parent_manifest, chunks))
+            shutil.copyfileobj(source, target)
     atomic_write(config_file, f"{json.dumps(config, indent=2)}\n".encode())
 
 

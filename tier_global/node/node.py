@@ -402,7 +402,7 @@ class Node:
         # Keep the file: it is the next round's parent.
         digest = self._lineage(request).aggregate(work.folder.files, work.spec, request.round, work.view)
         losses_nats: Mapping[str, float] = self.database.losses_nats(request.task, request.round)
-        candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted, digest)
+        candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted)
         if not {parent_digest, candidate.digest} <= losses_nats.keys():
             losses_nats = self._evaluate(work, [candidate])
         tolerance = self.chain.task(request.task).terms.tolerance_micronats

@@ -101,7 +101,7 @@ class RoundFiles:
         Raises:
             InvalidAdapterError: Its tensors do not fit the task spec.
         """
-        return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
+        return open_parent(spec, digest, self.path(digest, spec.manifest.file_bytes))
 
     def proposal(self, spec: TaskSpec, parent: Parent, digest: str) -> Tensors:
         """Return the adapter in the proposal file with this digest, downloading the file if needed.

@@ -29,7 +29,7 @@ from contracts.aggregation import Contribution
 from contracts.aggregation.blocks import BLOCK, blocks
 from contracts.aggregation.contribution import MAX_WEIGHT
 from contracts.aggregation.inner_products import factor_gram_matrix
-from contracts.aggregation.spec import MAX_CONTRIBUTIONS, NoOuterOptimiser
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapterError
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
@@ -143,11 +143,11 @@ def write_next_parent(
 ) -> str:
     """Aggregate the accepted proposals, write the next round's parent adapter, and return its digest.
 
-    Downloads missing adapters, and applies the task's outer optimizer, if any. Uploads nothing.
+    Downloads missing adapters. Uploads nothing.
 
     Args:
         files: The round's files, to which the result is written.
-        spec: The task spec, which gives the aggregation rule and the outer optimizer.
+        spec: The task spec, which gives the aggregation rule.
         parent_digest: The digest of this round's parent.
         accepted: The accepted proposals. The rule may weight them by the sizes that their files state.
 
@@ -160,24 +160,20 @@ def write_next_parent(
         replace(each, tensors=files.proposal(spec, parent, each.digest))
         for each in _weigh(files, spec, accepted)
     ]
-    return files.write_adapter(spec.parent_manifest, next_parent_slices(spec, parent, contributions))
+    return files.write_adapter(spec.manifest, next_parent_slices(spec, parent, contributions))
 
 
 def describe_next_parent(
-    files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView], digest: str
+    files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView]
 ) -> Candidate:
     """Return the next round's parent as a candidate to evaluate, which the vote has often evaluated already.
 
     Args:
         files: The round's files.
-        spec: The task spec, which gives the aggregation rule and the outer optimizer.
+        spec: The task spec, which gives the aggregation rule.
         parent_digest: The digest of this round's parent.
         accepted: The accepted proposals.
-        digest: The result of ``write_next_parent``.
     """
-    # Hospitals do not have the outer optimizer's momentum, so they need the file.
-    if not isinstance(spec.outer_optimiser, NoOuterOptimiser):
-        return Candidate("accepted", digest)
     recipe = Recipe.from_contributions(_weigh(files, spec, accepted))
     return Candidate("accepted", recipe.compute_key(parent_digest), recipe)
 
@@ -231,7 +227,7 @@ def score_proposals(
     )
     candidates = list({each.digest: each for each in needed if each}.values())
     has_room = not candidates or len(candidates) % MAX_CONTRIBUTIONS > 0
-    if usable and has_room and isinstance(spec.outer_optimiser, NoOuterOptimiser):
+    if usable and has_room:
         # It enters no score. If all proposals are accepted, it saves the attestation a job of its own.
         weights = files.weigh_proposals(spec, [each.digest for each in usable.values()])
         weighted = [replace(each, weight=weights[each.digest]) for each in usable.values()]

@@ -134,8 +134,6 @@ class _Request(_StrictModel):
 class _AdapterRequest(_Request):
     adapters: Annotated[dict[str, FileReference], Field(max_length=1)] = {}
     """The canonical file of the adapter to start from, under the name `PARENT`."""
-    adapter_digests: Annotated[dict[str, Digest], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
-    """Digests of the adapters from which the server removed an outer optimizer's momentum, by name."""
 
 
 class Precheck(_Request):
@@ -199,7 +197,7 @@ class Validate(_AdapterRequest):
 
 
 class Deliver(_Request):
-    """Asks a site to store a task's final model, the job's parent, with any momentum. It has no precheck."""
+    """Asks a site to store a task's final model, the job's parent. It has no precheck."""
 
     job_kinds = ("deliver",)
     type: Literal["deliver"] = "deliver"

@@ -587,7 +587,7 @@ class Hospital:
         """Hash the model that the network has delivered for a task."""
         self._require_delivered(spec)
         digest = digest_chunks(self._iter_final_model(spec))
-        return FinalModel(digest=digest, size_bytes=spec.parent_manifest.file_bytes)
+        return FinalModel(digest=digest, size_bytes=spec.manifest.file_bytes)
 
     def personalize(
         self,

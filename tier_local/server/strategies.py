@@ -189,7 +189,6 @@ class Swarm:
             Aggregate(
                 job=request.job,
                 inner_round=request.inner_round,
-                adapter_digests=request.adapter_digests,
                 keys=self._keys,
             ),
             ReplyReader.read_average,

@@ -10,11 +10,10 @@ from pydantic import ValidationError
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.statistics import DatasetStatistics
-from contracts.digests import digest_chunks, sha256_digest
+from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
-from contracts.task.parent import extract_adapter
 from tier_local.aggregation.votes import sum_votes
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.files import mmap_chunks
@@ -62,24 +61,19 @@ def run_workflow(
         return Outcome(dry_run_failures=tuple(_dry_run(header, roster.sites, send)))
     if job.kind == "deliver":
         return _deliver(Deliver(job=header), inputs[job.parent_digest], roster.sites, send)
-    adapters = {name: extract_adapter(job.spec, inputs[digest]) for name, digest in job.adapters.items()}
-    digests = {
-        name: digest_chunks(manifest.iter_chunks(adapters[name]))
-        for name, digest in job.adapters.items()
-        if len(inputs[digest]) != manifest.file_bytes
-    }
+    adapters = {name: manifest.decode(inputs[digest]) for name, digest in job.adapters.items()}
     if job.kind == "train":
         first = InnerRound(total=job.spec.training.max_inner_rounds)
-        train = Train(job=header, inner_round=first, adapter_digests=digests)
+        train = Train(job=header, inner_round=first)
         outcome = _train(job, sites, train, adapters[PARENT], result_file)
     elif job.kind == "evaluate":
         # The recipes are valid only once the proposals have been published.
-        evaluate = Evaluate(job=header, adapter_digests=digests).model_copy(update={"recipes": job.recipes})
+        evaluate = Evaluate(job=header).model_copy(update={"recipes": job.recipes})
         proposals = {digest: inputs[digest] for digest in job.proposal_digests}
         votes = select_summation(job, sites, result_file.parent).collect_votes(evaluate, adapters, proposals)
         outcome = _aggregate_losses(job.spec, votes)
     elif job.kind == "validate":
-        validate = Validate(job=header, adapter_digests=digests)
+        validate = Validate(job=header)
         outcome = Outcome(validation=validate_model(job, sites, send, validate, adapters[PARENT]))
     else:
         counts = sites.ask(Delivery(Statistics(job=header), ReplyReader.read_statistics, sites.active))

@@ -141,9 +141,7 @@ class AdapterLoader:
         files: dict[str, _File | None] = {PARENT: self._parent}
         distinct: dict[str, Tensors] = {PARENT: manifest.decode(self._parent.data)}
         for name in sorted(request.adapters.keys() - {PARENT}):
-            files[name] = fetched = self._fetch(
-                request.adapters[name], manifest.file_bytes, request.adapter_digests.get(name)
-            )
+            files[name] = fetched = self._fetch(request.adapters[name], manifest.file_bytes, None)
             # Only downloads need validation: an aggregate is validated as it is written.
             manifest.decode(fetched.data)
         if isinstance(request, Evaluate):
@@ -164,13 +162,9 @@ class AdapterLoader:
     def _parent(self) -> _File:
         """Fetch the parent. In a new round, drop the other files, which include refused proposals."""
         request, spec = self._request, self._spec
-        # The egress log names `parent_digest`, so it is verified unless it also covers the outer optimizer's
-        # momentum, which sites do not receive.
-        is_whole = (
-            request.job.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
-        )
-        digest = request.job.parent_digest if is_whole else request.adapter_digests.get(PARENT)
-        current = request.job.parent_digest, request.job.round_number
+        # The egress log names this digest, so the file must have it.
+        digest = request.job.parent_digest
+        current = digest, request.job.round_number
         if self._cache.rounds.get(self._owner) != current:
             self._cache.rounds[self._owner] = current
             for stale in [each for each in self._files if each != digest]:

@@ -32,7 +32,7 @@ def store_final_model(
     """
     if request.model is None:
         raise InvalidInputError("the request has no model")
-    folder, size_bytes = state_folder / FINAL_MODELS_FOLDER, spec.parent_manifest.file_bytes
+    folder, size_bytes = state_folder / FINAL_MODELS_FOLDER, spec.manifest.file_bytes
     folder.mkdir(mode=0o700, exist_ok=True)
     with locked_folder(folder):
         # This includes what a killed writer has left.
@@ -60,7 +60,7 @@ def iter_final_model(state_folder: Path, spec: TaskSpec) -> Iterator[bytes]:
         FileNotFoundError: No model has arrived.
         OSError: It or its folder is a symlink, or it is not a regular file of the size of the task's model.
     """
-    flags, size_bytes = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, spec.parent_manifest.file_bytes
+    flags, size_bytes = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, spec.manifest.file_bytes
     with ExitStack() as stack:
         stack.callback(os.close, folder := os.open(state_folder / FINAL_MODELS_FOLDER, flags))
         stack.callback(os.close, file := os.open(f"{spec.digest}.safetensors", flags, dir_fd=folder))

@@ -1,8 +1,7 @@
 """Manages task templates and turns drafts into governance actions (ADR 0065), without loading a model."""
 
 import logging
-from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 
 from collegium.common.web.errors import (
@@ -15,7 +14,6 @@ from collegium.common.web.errors import (
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, ExamplePart, TaskDraft, TaskTemplateResponse
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
-from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.settlement import count_tolerated_dishonest
@@ -58,11 +56,10 @@ _UNUSABLE = (NotFoundError, UnprocessableError, TooLargeError, ProtocolError)
 
 @dataclass
 class _BuildResult:
-    """The parts built from a draft so far. `source` is the spec of the task that produced `start_from`."""
+    """The parts built from a draft so far."""
 
     spec: TaskSpec | None = None
     terms: Terms | None = None
-    source: TaskSpec | None = None
     requested_nodes: tuple[str, ...] = ()
     seats: int | None = None
     error: InvalidDraftError | None = None
@@ -139,9 +136,6 @@ class DraftService:
     def create(self, draft: TaskDraft) -> GovernanceActionResponse:
         """Store a draft's spec, and draft the governance action that creates the task.
 
-        If the draft continues from a trained model that includes outer optimiser state, a copy without that
-        state is stored as the initial adapter.
-
         Raises:
             InvalidDraftError: A field is invalid, or the name is taken.
         """
@@ -151,9 +145,6 @@ class DraftService:
             raise built.error
         assert spec is not None
         assert terms is not None
-        if built.source and draft.start_from not in (None, spec.initial_adapter_digest):
-            chunks = self._without_momentum(built.source, str(draft.start_from))
-            self.artifacts.put(spec.initial_adapter_digest, chunks, spec.manifest.file_bytes)
         self.artifacts.put(spec.digest, [spec.canonical_bytes()])
         check_stored_task(self.artifacts, terms)
         with self.database.write() as unit:
@@ -162,8 +153,6 @@ class DraftService:
             unit[NameRepository].set_name(spec.digest, spec.name)
             note = unit[SpecRepository].upsert(spec.digest, spec)
             note.requested_nodes = list(built.requested_nodes)
-            if draft.start_from not in (None, spec.initial_adapter_digest):
-                note.source_digest = draft.start_from
             return self.actions.draft(unit, CreateTask(terms=terms))
 
     def draft_from_task(self, task: int, start_from: str | None = None) -> TaskDraft:
@@ -203,8 +192,8 @@ class DraftService:
             elif finals and final is None:
                 raise InvalidDraftError("start_from", "invalid", "this model is voided or forged")
             else:
-                built.source = self._spec("start_from", source_digest)
-                initial_adapter_digest = self._first_adapter(template, built.source, draft.start_from)
+                source = self._spec("start_from", source_digest)
+                initial_adapter_digest = self._first_adapter(template, source, draft.start_from)
             built.spec = build_spec(draft, template, initial_adapter_digest)
             built.terms = build_terms(draft, built.spec, self.actions.deployment, now_unix_s)
             built.requested_nodes = resolve_requested_nodes(draft, groups)
@@ -230,19 +219,13 @@ class DraftService:
         raise InvalidDraftError(field, "unknown", f"the hub has no adapter {digest} of this layout")
 
     def _first_adapter(self, template: TaskSpec, source: TaskSpec, model: str) -> str:
-        """Return the digest that a model has as an initial adapter, that is, without optimiser momentum."""
+        """Return a model's digest, if it is stored and suits the template as an initial adapter."""
         if not have_same_layout(template, source):
             raise InvalidDraftError(
                 "start_from", "other_layout", "its base model or adapter differs from the template's"
             )
-        self._require_stored("start_from", model, source.parent_manifest.file_bytes)
-        if source.parent_manifest == source.manifest:
-            return model
-        return digest_chunks(self._without_momentum(source, model))
-
-    def _without_momentum(self, source: TaskSpec, model: str) -> Iterator[bytes]:
-        with closing(self.artifacts.chunks(model)) as chunks:
-            yield from source.manifest.extract_from(source.parent_manifest, chunks)
+        self._require_stored("start_from", model, source.manifest.file_bytes)
+        return model
 
     def _check_name(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraftError | None:
         """Return an error if a task, or a different pending action, already uses the name."""

@@ -21,7 +21,6 @@ from contracts.sanitize import describe_validation_error, quote
 from contracts.task import TaskSpec
 from contracts.task.adapter import LM_HEAD, Adapter, Lora
 from contracts.task.data import is_builtin_kind
-from contracts.task.parent import extract_adapter
 from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_PROMPT, PEFT_WEIGHTS_FILE
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import mmap_copy, read_input
@@ -107,7 +106,7 @@ class SavedAdapter:
             if file.name == PEFT_WEIGHTS_FILE:
                 saved = cls(file, *_read_peft(file, model_folder, warn), task)
             elif task := task or spec:
-                source, tensors = task.base_model.source, extract_adapter(task, mmap_copy(file))
+                source, tensors = task.base_model.source, task.manifest.decode(mmap_copy(file))
                 saved = cls(file, task.adapter, tensors, None if source.kind == "none" else str(source), task)
             else:
                 raise InvalidInputError(f"{file} has no {SPEC_FILE} beside it; name a run or a PEFT folder")
@@ -446,8 +445,6 @@ def _to_float32(name: str, stored: Mapping[str, Any]) -> FloatArray:
 def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
     """Load an adapter's float32 tensors from a file, checking their names and shapes against the task.
 
-    Optimizer momentum, which a parent's file may also hold, is left out.
-
     Args:
         spec: The task whose manifest the file must match.
         path: The safetensors file.
@@ -463,7 +460,7 @@ def map_adapter(spec: TaskSpec, path: Path, name: str, folder: Path | None) -> t
     """Return a memory-mapped copy of an adapter's file in `folder`, and its validated tensors."""
     try:
         data = mmap_copy(path, folder)
-        return data, extract_adapter(spec, data)
+        return data, spec.manifest.decode(data)
     except OSError as error:
         raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error
     except ProtocolError as error:

@@ -28,7 +28,6 @@ from tier_local.site.policy.schema import PAUSE_FILE, read_policy
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
 TRAINING = {"steps": 20, "inner_rounds": 2, "batch_size": 8, "learning_rate": 0.01, "seed": 7}
-MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 10**6}
 ROWS = make_table(600)
 
 
@@ -201,9 +200,9 @@ def test_task_stops_early(task: collegium.Task) -> None:
     "changes",
     [
         {"compression": {"method": "quantized_delta"}},
-        {"aggregation": {"rule": "mean"}, "outer_optimiser": MOMENTUM},
+        {"aggregation": {"rule": "mean"}},
     ],
-    ids=["compressed", "outer optimiser"],
+    ids=["compressed", "mean of factors"],
 )
 def test_rounds_lower_every_voters_loss(world: LocalWorld, tmp_path: Path, changes: dict[str, Any]) -> None:
     report = invoke(world, tmp_path, "--rounds=2", "--term=proposers=2", **changes)

@@ -9,11 +9,9 @@ import pytest
 
 from collegium.common.hub_errors import HubRejectedError
 from collegium.common.web.errors import UnavailableError
-from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
-from contracts.task.parent import read_parent
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.governance.drafts import service
@@ -23,7 +21,7 @@ from orchestrator.tasks.queries import SpecRepository
 from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, build_terms, task_spec, tensors
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, build_terms, task_spec
 from tests.support.task_specs import changed, to_tabular
 
 TEMPLATE = task_spec("template")
@@ -153,7 +151,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_template(
     assert len([each for each in sent if "SELECT" in str(each)]) == 1
 
 
-def test_task_continues_from_a_model_without_its_momentum(rig: Rig) -> None:
+def test_task_continues_from_a_model(rig: Rig) -> None:
     rig.start_task(rounds=1)
     model = rig.play_round()["aggregate_digest"]
     draft = rig.get("/v1/tasks/1/draft")
@@ -178,39 +176,21 @@ def test_task_continues_from_a_model_without_its_momentum(rig: Rig) -> None:
         "other_layout",
     )
 
-    # Give the same task an outer optimiser.
-    optimiser = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
-    source = changed(task_spec(), outer_optimiser=optimiser)
-    momentum = {MOMENTUM_PREFIX + name: tensor for name, tensor in tensors(3.0).items()}
-    model = rig.put(source.parent_manifest.encode(tensors(7.0) | momentum))
-    rig.put(source.canonical_bytes())
+
+def test_a_withdrawal_reaches_a_task_whose_initial_adapter_was_extracted_from_a_model(rig: Rig) -> None:
+    rig.start_task(rounds=1)
+    model = rig.play_round()["aggregate_digest"]
+    spec = changed(task_spec(), initial_adapter_digest=sha256_digest(adapter(7.0)))
     with rig.database.write() as unit:
         chain = unit[ProjectionRepository]
         (task,), (first,) = chain.tasks(), chain.final_rounds(1)
-        terms = task.terms.model_copy(update={"spec_digest": source.digest})
-        chain.save(replace(task, task=2, terms=terms), replace(first, task=2, aggregate_digest=model))
-    action = rig.post("/v1/drafts", rig.get("/v1/tasks/2/draft") | {"start_from": model})
-    spec = load_spec(rig.artifacts, action["file"]["action"]["call"]["terms"]["spec_digest"])
-    assert (spec.initial_adapter_digest, spec.outer_optimiser.name) == (
-        sha256_digest(adapter(7.0)),
-        "momentum",
-    )
-    with rig.database.write() as unit:
-        # The new task's initial adapter has different bytes, but it inherits that model's lineage.
-        continued = terms.model_copy(
-            update={"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
-        )
-        unit[ProjectionRepository].save(replace(task, task=3, terms=continued))
-        unit.add(Withdrawal(first.proposals[0].node, 2, 1, 1, 0))
+        unit[SpecRepository].upsert(spec.digest, spec).source_digest = model
+        digests = {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
+        chain.save(replace(task, task=2, terms=task.terms.model_copy(update=digests)))
+        unit.add(Withdrawal(first.proposals[0].node, 1, 1, 1, 0))
     with rig.database.read() as unit:
-        (found,) = list_related_withdrawals(unit, task=3)
-    assert [(each.task, each.round) for each in found.models] == [(2, 1), (3, 0)]
-    assert (
-        read_parent(
-            spec, spec.initial_adapter_digest, rig.artifacts.read(spec.initial_adapter_digest, 1 << 16)
-        ).momentum
-        is None
-    )
+        (found,) = list_related_withdrawals(unit, task=2)
+    assert [(each.task, each.round) for each in found.models] == [(1, 1), (2, 0)]
 
 
 def test_another_kind_keeps_its_templates_data_and_calibration(rig: Rig) -> None:

@@ -198,10 +198,8 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
 
 
 def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) -> None:
-    outer = {"name": "momentum", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
-    spec = changed(task.spec, outer_optimiser=outer)
+    spec = changed(task.spec, name="another")
     digest = sha256_digest(model := build_final_model(spec))
-    assert len(model) > spec.manifest.file_bytes
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.TASKS
     decode_success(site.deliver(task.spec, build_final_model(task.spec)))
     site.hospital.revoke_task(task.spec.digest)

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from contracts.digests import digest_chunks
 from contracts.job import PARENT
 from contracts.task import TaskSpec
 from tests.support.kind_data import make_table
@@ -324,19 +325,7 @@ def test_a_cohort_of_two_is_refused(network: SimulatedNetwork, intercept: Any) -
     assert_refused(network)
 
 
-def test_different_parents_are_refused(tmp_path: Path, intercept: Any) -> None:
-    # With an outer optimizer, the parent's digest does not fix the adapter that a site receives.
-    network = create(
-        tmp_path,
-        draft=TABLE
-        | {
-            "outer_optimiser": {
-                "name": "nesterov",
-                "learning_rate_millionths": 700_000,
-                "momentum_millionths": 900_000,
-            }
-        },
-    )
+def test_different_parents_are_refused(network: SimulatedNetwork, tmp_path: Path, intercept: Any) -> None:
     manifest = network.spec.manifest
 
     def change(site: str, request: Request, transport: Any) -> dict[str, Any]:
@@ -344,8 +333,9 @@ def test_different_parents_are_refused(tmp_path: Path, intercept: Any) -> None:
             name: each + (site == VICTIM)
             for name, each in manifest.decode(network.initial.read_bytes()).items()
         }
+        digest = digest_chunks(manifest.iter_chunks(parent))
         return {
-            "job": request.job.model_copy(update={"parent_digest": "0x" + "11" * 32}),
+            "job": request.job.model_copy(update={"parent_digest": digest}),
             "adapters": {PARENT: publish_chunks(transport, manifest.iter_chunks(parent), tmp_path)},
         }
 

@@ -17,8 +17,6 @@ from contracts.task.parent import Parent, next_parent, next_parent_slices
 from contracts.task.proposal import decode_proposal
 from tests.support.task_specs import encode_proposal, task_spec
 
-NESTEROV = {"name": "nesterov", "momentum_millionths": 500_000, "learning_rate_millionths": 700_000}
-
 
 def make_tensors(seed: int) -> dict[str, Any]:
     random = np.random.default_rng(seed)
@@ -31,23 +29,22 @@ def make_tensors(seed: int) -> dict[str, Any]:
     [
         {"aggregation": {"rule": "coordinate_median"}},
         {"aggregation": {"rule": "norm_clipped_mean", "max_norm_millionths": 10**8}},
-        {"outer_optimiser": NESTEROV},
     ],
-    ids=["median", "clipped", "nesterov"],
+    ids=["median", "clipped"],
 )
 def test_slices_give_the_bytes_of_whole_tensors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sections: dict[str, Any]
 ) -> None:
     start = make_tensors(0)
     spec = task_spec(Manifest.from_tensors(start), compression={"method": "quantized_delta"}, **sections)
-    parent = Parent(ZERO_DIGEST, b"", start, make_tensors(9))
+    parent = Parent(ZERO_DIGEST, b"", start)
     proposals = [
         Contribution(
             hex(n), hex(n), decode_proposal(spec, start, encode_proposal(spec, start, make_tensors(n)))
         )
         for n in (1, 2)
     ]
-    write_tensors(spec.parent_manifest, next_parent_slices(spec, parent, proposals), tmp_path / "file")
+    write_tensors(spec.manifest, next_parent_slices(spec, parent, proposals), tmp_path / "file")
     joined = next_parent(spec, parent, proposals).data
 
     monkeypatch.setattr("contracts.adapter.slices.SLICE_VALUES", 1 << 30)
@@ -61,7 +58,7 @@ from contracts.adapter.adapter_file import write_tensors
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
-from contracts.task.parent import extract_adapter, next_parent_slices, open_parent
+from contracts.task.parent import next_parent_slices, open_parent
 from contracts.task.proposal import iter_proposal_chunks, open_proposal
 
 def peak_kib():
@@ -72,7 +69,7 @@ spec, before_kib = TaskSpec.parse((folder / "spec").read_bytes()), peak_kib()
 parent = open_parent(spec, "", folder / "parent")
 sha256_digest(parent.data)
 with (folder / "proposal").open("wb") as file:
-    file.writelines(iter_proposal_chunks(spec, parent.adapter, extract_adapter(spec, parent.data), 0))
+    file.writelines(iter_proposal_chunks(spec, parent.adapter, spec.manifest.decode(parent.data), 0))
 proposal = open_proposal(spec, parent.adapter, folder / "proposal")
 proposals = [Contribution(hex(n), hex(n), proposal) for n in (1, 2)]
 write_tensors(spec.manifest, next_parent_slices(spec, parent, proposals), folder / "next")

@@ -255,16 +255,12 @@ def store(folder: Path, data: bytes) -> str:
     return digest
 
 
-MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
-
-
 @pytest.mark.parametrize(
     ("parts", "expected"),
     [
         ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, "other than lora"),
         ({"adapter": {"method": "ia3"}}, "other than lora"),
         ({"aggregation": {"rule": "mean", "ridge_millionths": 1}}, "ridge_millionths"),
-        ({"outer_optimiser": MOMENTUM}, "an outer optimiser"),
         ({"aggregation": {"rule": "coordinate_median", "space": "updates"}}, "factors"),
         ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),
     ],

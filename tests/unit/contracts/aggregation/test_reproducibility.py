@@ -19,8 +19,7 @@ from pydantic import TypeAdapter
 
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation import Contribution, aggregate, inner_products, refit
-from contracts.aggregation.outer_optimiser import new_momentum, step
-from contracts.aggregation.spec import AggregationRule, Momentum, Nesterov
+from contracts.aggregation.spec import AggregationRule
 
 EXPECTED = {
     "mean": "c15f83a6d8d5d476b3900e5cf3294b3b94f1d783444d23fbe62e97437b981fd8",
@@ -37,10 +36,6 @@ EXPECTED = {
     "krum of updates": "84fb7bd57ec23c68b8d0fdb886385d7efc0dc8a0a3f760d80b58068fc50437eb",
     "multi_krum of updates": "f4c23a1212acc01681c2f04900f882475ed1169042f6696db15bfe9a72e8a3e4",
     "geometric_median of updates": "66c72e9988115f370795a02bbeb40b7720d11988feed0426b55b71b87d6b21aa",
-    "momentum's momentum": "32bed4bd142d401e43f07a7f40d65ece0a82624368de3e0794466e051a44da31",
-    "momentum": "260d5c7ab03c4ff1a7e8af31333733918304f32a22a2407141abcf1df9064b04",
-    "nesterov's momentum": "32bed4bd142d401e43f07a7f40d65ece0a82624368de3e0794466e051a44da31",
-    "nesterov": "0936d0e2ecf180ac051bbaf49dc452f8d30a0496fcd526d484ffb0e7a29ed6e9",
 }
 
 READER = TypeAdapter[AggregationRule](AggregationRule)
@@ -54,7 +49,6 @@ RULES: list[dict[str, Any]] = [
     {"rule": "multi_krum", "byzantine": 2, "keep": 3, "weights": "size"},
     {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
 ]
-SETTINGS = {"momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
 SHAPES = {"a": ((17, 4001), np.float32), "b": ((33,), np.float16), "c": ((1,), np.float32)}
 """One tensor larger than a block with an odd size, one smaller than a SIMD register, one of one element."""
 FACTORS = {
@@ -104,11 +98,6 @@ def digests() -> dict[str, str]:
             results[f"{rule['rule']} of updates"] = aggregate(
                 parsed, factors, parent=make_adapter("parent", FACTORS)
             )
-    before = {name: tensor.astype(np.float32) for name, tensor in make_adapter("momentum").items()}
-    for optimiser in (Momentum(name="momentum", **SETTINGS), Nesterov(name="nesterov", **SETTINGS)):
-        momentum = new_momentum(optimiser, parent, results["mean"], before)
-        results[f"{optimiser.name}'s momentum"] = momentum
-        results[optimiser.name] = step(optimiser, parent, results["mean"], momentum)
     return {
         name: sha256(b"".join(tensors[key].tobytes() for key in sorted(tensors))).hexdigest()
         for name, tensors in results.items()

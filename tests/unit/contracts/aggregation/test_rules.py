@@ -9,8 +9,8 @@ from pydantic import TypeAdapter, ValidationError
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation import Contribution, aggregate
-from contracts.aggregation.outer_optimiser import step
-from contracts.aggregation.spec import MAX_CONTRIBUTIONS, AggregationRule, Momentum
+from contracts.aggregation.blocks import map_blocks
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS, AggregationRule
 from contracts.errors import FloatingPointModeError, NonFiniteError
 from contracts.protocol.messages import MAX_PROPOSERS
 from tests.support.errors import raises_invalid_adapter
@@ -214,12 +214,10 @@ def test_underflow_gives_positive_zero() -> None:
 
 
 def test_a_sum_that_fits_float64_but_not_the_cast_is_refused() -> None:
-    # Rules stay within the range of their inputs; an outer optimiser need not.
-    largest: Tensors = {"w": np.array([65504.0], dtype=np.float16)}
-    momentum: Tensors = {"w": np.array([-65504.0], dtype=np.float32)}
-    optimiser = Momentum(name="momentum", momentum_millionths=0, learning_rate_millionths=1_000_000)
     with pytest.raises(NonFiniteError, match="tensor w"):
-        step(optimiser, largest, largest, momentum)
+        map_blocks(
+            [{"w": np.array([65504.0], dtype=np.float16)}], lambda rows: 2 * rows[0].astype(np.float64)
+        )
 
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -np.inf])

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution
-from contracts.aggregation.spec import AggregationRule, OuterOptimiser, get_weighting
+from contracts.aggregation.spec import AggregationRule, get_weighting
 from contracts.aggregation.weights import cap_weights
 from contracts.protocol import abi, governance_actions, settlement
 from contracts.protocol.phase import Phase
@@ -34,20 +34,8 @@ RULES = [
 ]
 SPECS = [
     *({"aggregation": rule | space} for rule in RULES for space in ({}, {"space": "updates"})),
-    *(
-        {
-            "aggregation": rule,
-            "outer_optimiser": {
-                "name": name,
-                "momentum_millionths": 900_000,
-                "learning_rate_millionths": 700_000,
-            },
-        }
-        for rule, name in (
-            ({"rule": "coordinate_median"}, "momentum"),
-            ({"rule": "trimmed_mean", "trim": 1}, "nesterov"),
-        )
-    ),
+    {"aggregation": {"rule": "coordinate_median"}},
+    {"aggregation": {"rule": "trimmed_mean", "trim": 1}},
 ]
 
 
@@ -139,13 +127,10 @@ def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None
     page: dict[str, Any] = {}
     exec("\n".join(code_blocks("python")), page)
     tensors = adapter(0)
-    parent = Parent(digest(0), b"", tensors, None)
+    parent = Parent(digest(0), b"", tensors)
     spec = TaskSpec.model_construct(
         manifest=Manifest.from_tensors(tensors),
         aggregation=TypeAdapter(AggregationRule).validate_python(written["aggregation"]),
-        outer_optimiser=TypeAdapter(OuterOptimiser).validate_python(
-            written.get("outer_optimiser", {"name": "none"})
-        ),
     )
     sizes = {1: 70, 2: 11, 3: 2**64 - 1, 4: 0, 5: 5} if get_weighting(spec.aggregation) == "size" else {}
     headers = {digest(seed): records.to_bytes(8, "little") for seed, records in sizes.items()}
@@ -161,7 +146,7 @@ def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None
             ],
         )
         assert page["next_parent"](written, tensors, accepted) == parent.data
-        tensors = spec.parent_manifest.decode(parent.data)
+        tensors = spec.manifest.decode(parent.data)
 
 
 def test_reference_code_produces_the_same_weights() -> None:

@@ -64,9 +64,6 @@ SETTINGS: dict[Feature, dict[str, Any]] = {
     Feature.UPDATE_SPACE: {"aggregation.space": "updates"},
     Feature.COORDINATE_WISE: {"aggregation.rule": "coordinate_median"},
     Feature.NETWORK_WEIGHTS: {"aggregation.rule": "weighted_mean"},
-    Feature.OUTER_OPTIMISER: {
-        "outer_optimiser": {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
-    },
 }
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from contracts.errors import ProtocolError
+from contracts.errors import InvalidTaskSpecError, ProtocolError
 from contracts.protocol.terms import InvalidTermsError, parse_term_assignments
 from contracts.task.draft import Draft
 from contracts.task.privacy import DifferentialPrivacy
@@ -22,7 +22,7 @@ CHAT = Draft.parse(
     }
 )
 PRIVATE = CHAT.update({"privacy": {"epsilon": 8, "unit": "patient"}})
-MOMENTUM = CHAT.update({"outer_optimiser": {"name": "nesterov", "momentum": 0.9, "learning_rate": 0.7}})
+CLIPPED = CHAT.update({"aggregation": {"rule": "norm_clipped_mean", "max_norm": 0.9}})
 
 
 def test_recommended_settings_follow_the_hospitals_size() -> None:
@@ -40,7 +40,7 @@ def test_only_a_private_task_limits_micro_batches(tokens: int, size: int) -> Non
     assert [each.training.micro_batch_size for each in specs] == [None, size]
 
 
-@pytest.mark.parametrize("draft", [CHAT, PRIVATE, MOMENTUM, CHAT.update({"min_improvement": 0.0014})])
+@pytest.mark.parametrize("draft", [CHAT, PRIVATE, CLIPPED, CHAT.update({"min_improvement": 0.0014})])
 def test_neither_a_file_nor_a_spec_loses_a_setting(draft: Draft) -> None:
     spec = draft.to_spec()
     for same in (draft.shorten(), Draft.parse(json.loads(spec.canonical_bytes()))):
@@ -63,8 +63,15 @@ def test_a_specs_default_terms_play_its_whole_schedule() -> None:
 
 
 def test_decimals_become_the_specs_integers() -> None:
-    spec = MOMENTUM.update({"tolerance": 0.035}).to_spec()
-    assert (spec.tolerance_micronats, spec.outer_optimiser.momentum_millionths) == (35_000, 900_000)
+    spec = CLIPPED.update({"tolerance": 0.035}).to_spec()
+    assert (spec.tolerance_micronats, spec.aggregation.max_norm_millionths) == (35_000, 900_000)
+
+
+def test_an_outer_optimiser_is_refused_by_name() -> None:
+    with pytest.raises(InvalidTaskSpecError, match="outer_optimiser"):
+        CHAT.update(
+            {"outer_optimiser": {"name": "nesterov", "momentum": 0.9, "learning_rate": 0.7}}
+        ).to_spec()
 
 
 @pytest.mark.parametrize("term", ["tolerance=0.5", "tolerance=5e-1", "tolerance_micronats=500000"])

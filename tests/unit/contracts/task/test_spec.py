@@ -6,7 +6,7 @@ from typing import get_args
 import pytest
 import rfc8785
 
-from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser
+from contracts.aggregation.spec import AggregationRule
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -15,6 +15,7 @@ from contracts.task.base_model import BaseModelSpec
 from contracts.task.compression import NoCompression, QuantizedDelta
 from contracts.task.data import ChatData, ChoicesData, get_label_shares
 from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.spec import NoOuterOptimiser
 from contracts.task.training import Schedule, Training
 from tests.support.task_specs import document, task_spec
 
@@ -59,7 +60,6 @@ def test_digest_covers_explicit_fields_but_not_defaults() -> None:
         ("manifest.tensors", [{"name": "a", "dtype": "F32", "shape": ["2", 3]}]),
         ("manifest.tensors", [{"name": "a", "dtype": "F32", "shape": [True, 3]}]),
         ("aggregation", {"rule": "trimmed_mean", "trim": "1"}),
-        ("outer_optimiser", {"name": "momentum", "momentum_millionths": "5", "learning_rate_millionths": 1}),
     ],
 )
 def test_values_are_not_coerced(path: str, value: object) -> None:
@@ -216,11 +216,10 @@ def test_every_change_changes_the_digest() -> None:
         ("aggregation", "median", "aggregation"),
         ("aggregation.rule", "median", "aggregation"),
         ("aggregation", {"rule": "trimmed_mean", "trim": 8}, "aggregation/trimmed_mean/trim"),
-        ("outer_optimiser", {"name": "adam"}, "outer_optimiser"),
         (
             "outer_optimiser",
-            {"name": "momentum", "momentum_millionths": 1_000_000, "learning_rate_millionths": 1},
-            "outer_optimiser/momentum/momentum_millionths",
+            {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1},
+            "outer_optimiser",
         ),
         ("surprise", 1, "surprise"),
         ("training.surprise", 1, "training/surprise"),
@@ -252,3 +251,10 @@ def test_each_label_needs_a_positive_share(shares: dict[str, float]) -> None:
     assert get_label_shares(spec.data) == (0.2, 0.8)
     with pytest.raises(InvalidTaskSpecError, match="stratum_weights"):
         task_spec(data=data | {"stratum_weights": shares})
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_spec_that_states_no_outer_optimiser_keeps_its_bytes(version: int) -> None:
+    stated = {"schema": f"collegium.task/{version}", "outer_optimiser": {"name": "none"}}
+    data = rfc8785.dumps(json.loads(task_spec().canonical_bytes()) | stated)
+    assert TaskSpec.parse(data).canonical_bytes() == data

@@ -154,12 +154,7 @@ def test_first_error_names_its_field(fields: dict[str, Any], problem: tuple[str,
 
 def test_mean_uses_update_space_where_possible() -> None:
     median = changed(TEMPLATE, aggregation={"rule": "coordinate_median"})
-    momentum = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
     assert build_task(make_draft(rule="mean"), median)[0].aggregation.space == "updates"
-    assert (
-        build_task(make_draft(rule="mean"), changed(median, outer_optimiser=momentum))[0].aggregation.space
-        == "factors"
-    )
 
 
 def test_a_classifier_cuts_long_texts_only_on_request() -> None:

@@ -594,16 +594,8 @@ def test_failed_message_is_retried_with_backoff(sim: Sim, monkeypatch: pytest.Mo
     assert sim.nodes[failing].inner.jobs["train"] == 1
 
 
-def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tmp_path: Path) -> None:
-    changes = {
-        "aggregation": {"rule": "weighted_mean"},
-        "outer_optimiser": {
-            "name": "nesterov",
-            "momentum_millionths": 900_000,
-            "learning_rate_millionths": 700_000,
-        },
-    }
-    spec = changed(SPEC, **changes)
+def test_a_weighted_round_yields_the_next_parent(tmp_path: Path) -> None:
+    spec = changed(SPEC, aggregation={"rule": "weighted_mean"})
     first = Sim(tmp_path / "first", spec=spec)
     for node in first.nodes.values():
         node.inner.records = 109
@@ -629,7 +621,6 @@ def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tm
     second_parent = make_artifact(first, INITIAL_ADAPTER)
     assert {a.aggregate_digest for a in first.chain.attestations.values()} == {second_parent.digest}
     assert first.chain.artifacts[second_parent.digest] == second_parent.data
-    assert second_parent.momentum is not None
 
     # Every node accepts that artifact as the next round's parent.
     second = Sim(tmp_path / "second", spec=spec, parent_digest=second_parent.digest)
@@ -637,9 +628,6 @@ def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tm
     assert second.coordinate() is Phase.FINAL
     third_parent = make_artifact(second, second_parent.data)
     assert {a.aggregate_digest for a in second.chain.attestations.values()} == {third_parent.digest}
-    # Proposals are plain adapters, even if their parent carries momentum.
-    for proposal in second.chain.openings.values():
-        MANIFEST.decode(second.chain.artifacts[proposal.adapter_digest][8:])
 
 
 def test_a_missing_vote_does_not_abort_a_weighted_round(

@@ -171,7 +171,7 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
         return [each.key for each in list_task_notices(hospital.list_tasks(), 0, 300)]
 
     def deliver(version: int) -> None:
-        model = bytes([version]) * SPEC.parent_manifest.file_bytes
+        model = bytes([version]) * SPEC.manifest.file_bytes
         (file := folder / f"{SPEC.digest}.safetensors").write_bytes(model)
         os.utime(file, (version, version))
         network.offer(is_over=True)
