@@ -24,8 +24,8 @@ bundle=$work/bundle
 if [[ -n $model ]]; then
   echo "Fetching and testing $model ..."
   "$work/venv/bin/pip" install --quiet --no-index --no-deps --no-compile "$bundle"/wheels/*.whl
-  if [[ -d $model ]]; then source=(folder:model --path "$model"); else source=("$model"); fi
-  "$work/venv/bin/collegium" hospital model add "${source[@]}" --model-cache "$work/cache"
+  if [[ -d $model ]]; then source=(folder:model --folder "$model"); else source=("$model"); fi
+  "$work/venv/bin/collegium" hospital fetch-model --source "${source[@]}" --model-cache "$work/cache"
   mkdir "$bundle/models"
   mv "$work"/cache/*/ "$bundle/models/$(basename "${model#*:}")"
 fi

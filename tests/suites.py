@@ -72,6 +72,7 @@ SUITES = {
             "unit/tier_local/privacy",
             "integration/collegium/common/machine/test_api.py",
             "integration/collegium/common/machine/test_api_process.py",
+            "integration/collegium/common/machine/test_operations.py",
             "integration/collegium/common/system/test_loopback_sandbox.py",
         )
     ),

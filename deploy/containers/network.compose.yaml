@@ -32,7 +32,7 @@ services:
   # The NVFlare server that hospitals connect to. It gets none of the node's files.
   server:
     <<: *node
-    command: [node, server, --kit, /node/federation/server]
+    command: [node, start, --server-kit, /node/federation/server]
     restart: always
     ports: ["${SERVER_PORT:-8102}:${SERVER_PORT:-8102}"]
     networks:

@@ -25,7 +25,7 @@ from tier_local.cli.common import translate_local_errors
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
     from deploy.consortium.deployed.hub import LocalHub
-    from tier_local.hospital.operations import Hospital
+    from tier_local.hospital.hospital import Hospital
 
 DEFAULT_FOLDER = Path("var/demo")
 _DATA, _VARIATIONS, _EXISTING = "Your own model and data", "Variations", "An existing run"
@@ -206,7 +206,7 @@ def new_run_folder(folder: Path) -> Iterator[RunLayout]:
 
 
 def _load_hospitals(layout: RunLayout) -> "list[Hospital]":
-    from tier_local.hospital.operations import Hospital
+    from tier_local.hospital.hospital import Hospital
 
     files = layout.folder.glob(str(layout.hospital_settings("*", "*").relative_to(layout.folder)))
     return [Hospital.load(file) for file in files]

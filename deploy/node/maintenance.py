@@ -29,7 +29,7 @@ from tier_local.nvflare.runners.participant import upgrade_kit
 
 _RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "
-    "`collegium node hospital list`, and remove every hospital that has left or replaced its key since."
+    "`collegium node hospital`, and remove every hospital that has left or replaced its key since."
 )
 
 

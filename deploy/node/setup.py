@@ -50,7 +50,7 @@ CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SE
 _HEAD = """\
 # Settings of this network's node; check them with `collegium node doctor`. Paths are relative to this file.
 # Restart the node after a change. Changes to allowed_bundles, key_file, api and [network] apply immediately.
-# Remove a hospital with `collegium node hospital remove`, which also revokes its key.
+# Remove a hospital with `collegium node hospital --remove`, which also revokes its key.
 
 """
 

@@ -40,7 +40,7 @@ def render_node_units(settings_file: Path, config: NodeConfig, server_port: int 
         capabilities = "CAP_NET_BIND_SERVICE" if is_privileged else ""
         units["collegium-server.service"] = render_unit(
             "a network's server",
-            ["node", "server", "--kit", server_kit],
+            ["node", "start", "--server-kit", server_kit],
             [server_kit],
             [f"AmbientCapabilities={capabilities}", *NO_GPU_DIRECTIVES],
             unit_directives=["PartOf=collegium-node.service"],

@@ -1,4 +1,4 @@
-"""`collegium node admit` and `list`, for admins. Node operators' commands are in `tier_global.cli`."""
+"""`collegium node admit` and `list`, for admins. Node operators' commands are in `deploy.node`."""
 
 from typing import Annotated
 

@@ -9,7 +9,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from collegium.common.machine.api.app import create_app
-from collegium.common.machine.api.store import ApiStore, Scope, TokenRequest
+from collegium.common.machine.api.store import ApiStore
+from collegium.common.machine.api.tokens import Scope, TokenRequest
 from contracts.api.lifecycle import Offer, OfferList, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port

@@ -224,7 +224,7 @@ def test_invite_to_round_works_after_moving_the_folders(
     # The server runs only while the hospital joins, and the command signs in place of the node's API.
     at_node, site_invite = terminal.of(made_at / "node"), tmp_path / "nord.invite"
     server = at_node.start("node", "start", "--only=server")
-    inviting = at_node.start("node", "hospital", "invite", "nord", "--out", site_invite, "--wait")
+    inviting = at_node.start("node", "invite", "nord", "--out", site_invite, "--wait")
     until(site_invite.exists, TIMEOUT_S, "the invite")
     terminal.collegium(
         *("hospital", "init", "--folder", made_at / "site", "--invite", site_invite, "--threads", 1),
@@ -277,7 +277,7 @@ def test_invite_to_round_works_after_moving_the_folders(
     )
     assert re.search("FAILED nord:.*rule tasks", at_node.collegium(*approve, exit_code=3))
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
-    (offered,) = at_site.data("hospital", "tasks")["tasks"]
+    (offered,) = at_site.data("hospital", "tasks")["items"]
     at_site.collegium("hospital", "waive", "default", "--yes")
     at_site.collegium(
         "hospital",
@@ -354,7 +354,7 @@ def test_init_as_root_gives_each_component_its_own_user(
         *("--server-port", reserve_port(), "--supernode-port", reserve_port()),
     )
     records = "/var/lib/records"
-    machine.collegium("node", "hospital", "invite", "nord", "--out", tmp_path / "nord.invite")
+    machine.collegium("node", "invite", "nord", "--out", tmp_path / "nord.invite")
     running = machine.start("node", "start", "--only=server", "--only=api")
     hospital = machine.data("hospital", "init", "--invite", tmp_path / "nord.invite", "--data", records)
     everything = running.children(recursive=True)

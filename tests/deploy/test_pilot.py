@@ -134,7 +134,7 @@ def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
     (latest,) = (model for model in run_json(hub, "models list")["items"] if model["is_latest"])
     for name in HOSPITALS:
         assert file_digest(pilot[name].file("/root/model/adapter.safetensors")) == latest["digest"]
-        (dataset,) = run_json(pilot[name], "hospital datasets")["datasets"]
+        (dataset,) = run_json(pilot[name], "hospital dataset")["items"]
         assert (dataset["patients"], dataset["privacy_waived"]) == (PATIENTS, False)
     pilot["aurora"].run("collegium predict ~/model ~/stays.csv")
 
@@ -161,11 +161,11 @@ def test_single_hospital_upgrades_both_roles(pilot: Pilot) -> None:
 def test_single_hospital_renews_its_key_with_an_invite(pilot: Pilot) -> None:
     machine = pilot["aurora"]
     old_key = wait_for(machine, "status", ".problems == []")["key_fingerprint"]
-    machine.run("collegium node hospital invite aurora --out ~/renewal.invite")
+    machine.run("collegium node invite aurora --out ~/renewal.invite")
     key = run_json(machine, "hospital renew --invite ~/renewal.invite")["key_fingerprint"]
     assert key != old_key
-    until(lambda: run_json(machine, "node hospital list")["items"][0]["is_connected"], WAIT_S, "the site")
-    assert run_json(machine, "node hospital list")["items"][0]["key_fingerprint"] == key
+    until(lambda: run_json(machine, "node hospital")["hospitals"][0]["is_connected"], WAIT_S, "the site")
+    assert run_json(machine, "node hospital")["hospitals"][0]["key_fingerprint"] == key
 
 
 def test_single_hospital_is_restored_onto_a_new_machine(pilot: Pilot, tmp_path: Path) -> None:
@@ -183,7 +183,7 @@ def test_single_hospital_is_restored_onto_a_new_machine(pilot: Pilot, tmp_path: 
             old.copy(f"/root/{file}", new)
         new.follow(page["single hospital restore"].replace("aurora", "boreas"))
         assert wait_for(new, "status", '.problems == ["paused"]')["key_fingerprint"] == key
-        new.run("tar -xf ~/state.tar -C /srv; collegium hospital privacy recover --old-state /srv/state")
+        new.run("tar -xf ~/state.tar -C /srv; collegium hospital budget --recover --old-state /srv/state")
         new.follow(page["hospital resumes"])
         until(lambda: new.attempt("collegium node doctor")[0] == 0, WAIT_S, "the node")
         assert read_property(new, "ActiveState") == {"active"}

@@ -22,7 +22,7 @@ from hypothesis import HealthCheck, Phase, given, settings, strategies
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
-from collegium.common.machine.api.store import Scope
+from collegium.common.machine.api.tokens import Scope
 from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit

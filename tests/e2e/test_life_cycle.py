@@ -18,11 +18,12 @@ from deploy.consortium.deployed.consortium import DeployedConsortium, deploy_con
 from deploy.consortium.deployed.council import MEMBERS, THRESHOLD
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
-from deploy.node.operations import Node
+from deploy.node.node import Node
 from tests.support.deployed import create_installed_consortium
 from tests.support.kind_data import make_table, write_rows
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.tasks import HospitalTask
+from tier_local.site.policy.approval import replace_policy, without_grants
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800), pytest.mark.usefixtures("no_memory_limit")]
@@ -109,7 +110,7 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with deploy_consortium(consortium) as deployed:
         parties = Parties(deployed)
         for hospital in parties.hospitals.values():
-            hospital.revoke_task(digest)
+            replace_policy(hospital.settings.policy_file, without_grants(hospital.read_policy(), [digest]))
         parties.hub.run_command("models", "add-template", "--draft", str(template.folder))
         count_records(parties, template.spec.digest)
 

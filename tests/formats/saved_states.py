@@ -12,7 +12,7 @@ from typing import Any
 
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import list_database_files
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.site.policy.consent import open_ledger
 
 FACTS_FILE = "facts.json"

@@ -53,7 +53,7 @@ def test_hospital(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "hospital", tmp_path)
     run("hospital", "upgrade", "--config", home)
     assert saved_states.read_hospital_facts(home) == facts
-    run("hospital", "egress", "verify", home / "state")
+    run("hospital", "egress", "--config", home)
 
 
 def test_a_removed_setting_is_refused_by_name(tmp_path: Path) -> None:

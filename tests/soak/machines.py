@@ -15,7 +15,7 @@ from rich.console import Console
 
 import collegium
 from collegium.common.cli.exit_codes import ExitCode
-from collegium.common.machine.api.store import Scope
+from collegium.common.machine.api.tokens import Scope
 from collegium.common.system.supervisor import Child, Program
 from collegium.task_folder import BuiltTask
 from deploy.consortium.deployed.consortium import DeployedConsortium

@@ -133,7 +133,7 @@ class FlowerRig:
         link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
         urls = {"hub_url": self.coordinator_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
         set_settings(config, **urls, supernode_port=reserve_port())
-        self._start(name, [sys.executable, "-m", "tier_global.cli", "start", "--config", config], {})
+        self._start(name, [sys.executable, "-m", "tier_global.daemon", "start", "--config", config], {})
 
     def has_ended(self, name: str) -> bool:
         """Return whether a daemon has exited without being killed by the rig."""

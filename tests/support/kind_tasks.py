@@ -15,7 +15,7 @@ from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
 from tier_local.common.files import read_spec
 from tier_local.exchange.messages import Deliver, FileReference, JobHeader, Meta, encode_request
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.layout import PATIENT_COLUMNS
 from tier_local.learning.tasks.task import Task
 from tier_local.site.handlers import handle_request
@@ -74,7 +74,7 @@ class Site:
         """Register records for a task, waive differential privacy if it has none, and approve all uses."""
         file = task.rows if rows is None else write_rows(self.home / "upload.jsonl", rows)
         if self.hospital.read_policy().approves(task.spec.digest):
-            self.hospital.revoke_task(task.spec.digest)
+            self.hospital.refuse_task(task.spec.digest)
         options = ["--spec", task.file, "--dataset", dataset]
         is_per_record = task.spec.privacy is not None and task.spec.privacy.unit == "record"
         declared = ["--one-row-per-person"] if is_per_record else []

@@ -5,7 +5,8 @@ from pathlib import Path
 from fastapi.testclient import TestClient
 
 from collegium.common.machine.api.app import MachineApi, create_app
-from collegium.common.machine.api.store import ApiStore, Scope, TokenRequest
+from collegium.common.machine.api.store import ApiStore
+from collegium.common.machine.api.tokens import Scope, TokenRequest
 
 
 def authorize(settings_file: Path, scope: Scope) -> dict[str, str]:

@@ -62,8 +62,6 @@ def find_unknown_words(line: str) -> Iterator[str]:
     command: click.Command = _load_commands()
     words = iter(re.sub(r"\"[^\"]*\"|'[^']*'|\$\(.*", "VALUE", line).split())
     for word in words:
-        if command.name == "sandbox":  # parses its own arguments
-            return
         if option := re.match(r"\[?(--[a-z][\w-]*)", word):
             known = {name for each in command.params for name in each.opts + each.secondary_opts}
             if option[1] not in {*known, "--help"}:

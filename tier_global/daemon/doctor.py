@@ -151,7 +151,7 @@ def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
 
 def _check_bundle(config: NodeConfig) -> Check:
     if (digest := installed_bundle()) in config.allowed_bundles:
-        return ok("bundle", "the installed version's bundle is allowed")
+        return ok("bundle", f"the installed version's bundle, {digest}, is allowed")
     return note("bundle", f"a hub of the installed version sends {digest}: add it to allowed_bundles")
 
 

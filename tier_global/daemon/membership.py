@@ -115,7 +115,7 @@ class Group:
         if self.is_pay_held:
             text += (
                 " The pay is held because the owner or the payee is dismissed."
-                " The owner releases it with `collegium node group transfer` or `set-payee`."
+                " The owner releases it with `collegium node group --transfer` or `--payee`."
             )
         return text
 

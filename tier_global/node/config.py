@@ -61,7 +61,7 @@ class NodeConfig(BaseModel):
     supernode_port: Annotated[int, Field(ge=1, le=65535)] = 9094
     """A free loopback port for communication between the node's own processes."""
     allowed_bundles: Annotated[tuple[Digest, ...], Field(min_length=1)]
-    """Digests of the Flower app bundles to accept (``collegium node bundle``); two during an upgrade."""
+    """Digests of the Flower app bundles to accept (see ``collegium node doctor``); two during an upgrade."""
     state_folder: Path = Path("state")
     """The folder for the node's database and the adapters of open rounds."""
     server_kit: Annotated[Path | None, Field(examples=["federation/server"])] = None

@@ -1,4 +1,4 @@
-"""The commands of `collegium node` that run a job at the hospitals, or operate the NVFlare server."""
+"""What commands need to run a job at the hospitals, and the process of the network's NVFlare server."""
 
 import os
 import re
@@ -7,11 +7,10 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from enum import StrEnum
 from functools import wraps
 from pathlib import Path
 from types import FrameType
-from typing import Annotated, ParamSpec
+from typing import TYPE_CHECKING, Annotated, ParamSpec
 
 import typer
 
@@ -23,6 +22,9 @@ from collegium.common.system.processes import die_with_parent
 from tier_local.common.errors import InnerRoundError, InvalidInputError, as_invalid_input
 from tier_local.common.files import read_spec
 
+if TYPE_CHECKING:
+    from contracts.validation.results import Validation
+
 DEFAULT_JOB_SECONDS = 3600.0
 """Time limit of a job for which no deadline is given."""
 
@@ -31,9 +33,6 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 Parameters = ParamSpec("Parameters")
 
-SpecOption = Annotated[Path, typer.Option(help="The task spec (task.json).")]
-NetworkOption = Annotated[Path, typer.Option(help="The file that lists the hospitals: JSON, or node.toml.")]
-OutOption = Annotated[Path, typer.Option(help="Output folder.")]
 ExitWithParentOption = Annotated[
     int | None, typer.Option(metavar="PID", hidden=True, help="Exit when this parent process exits.")
 ]
@@ -52,31 +51,19 @@ def job_command(command: Callable[Parameters, None]) -> Callable[Parameters, Non
 
     @wraps(command)
     def run(*arguments: Parameters.args, **options: Parameters.kwargs) -> None:
-        for signal_number in _STOP_SIGNALS:
-            signal.signal(signal_number, _stop)
         try:
-            command(*arguments, **options)
+            with _clean_up_on_signals():
+                command(*arguments, **options)
         except InnerRoundError as error:
             fail(error.exit_code, str(error), as_json=False)
         except OSError as error:
             fail(ExitCode.FAILED, f"this machine: {error}", as_json=False)
-        except _Stopped as stopped:
-            # Clean-up is done. Die from the signal, so that the caller sees it in the exit status.
-            signal.signal(stopped.signal_number, signal.SIG_DFL)
-            os.kill(os.getpid(), stopped.signal_number)
 
     return run
 
 
-@job_command
-def validate_adapter(
-    spec: SpecOption,
-    network: NetworkOption,
-    adapter: Annotated[Path, typer.Option(help="A PEFT folder, a run or an adapter file.")],
-    out: OutOption,
-    timeout_s: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
-) -> None:
-    """Validate any model that fits an approved task, and write validation.json. Nothing goes to the hub."""
+def validate_adapter(spec: Path, network: Path, adapter: Path, out: Path, timeout_s: float) -> "Validation":
+    """Validate a model at the hospitals in a network file, and write `validation.json` to `out`."""
     from collegium.common.system.files import atomic_write
     from contracts.validation.results import VALIDATION_FILE, Validation
     from tier_local.common.network import Network
@@ -85,51 +72,11 @@ def validate_adapter(
     with as_invalid_input(UnsafePathError):
         require_root_only(adapter)
     hospitals, task = Network.read(network), read_spec(spec)
-    with _show_progress(out):
+    with _clean_up_on_signals(), _show_progress(out):
         report = commands.validate_adapter(hospitals, task, adapter, out.resolve(), timeout_s)
     validation = Validation.combine({hospitals.name: report})
     atomic_write(out / VALIDATION_FILE, validation.model_dump_json(indent=2).encode())
-    typer.echo(validation)
-
-
-class FlockScore(StrEnum):
-    """The metric that a FLock task expects in the field `accuracy`."""
-
-    LOSS = "loss"
-    NEGATIVE_LOSS = "negative-loss"
-
-
-@job_command
-def flock(
-    spec: SpecOption,
-    network: NetworkOption,
-    initial_adapter: Annotated[
-        Path, typer.Option(help="For calls without parameters: a PEFT folder, a run or an adapter file.")
-    ],
-    out: Annotated[Path, typer.Option(help="Folder for the token, the round counter and the latest result.")],
-    score: Annotated[FlockScore, typer.Option(help="What `evaluate` returns as accuracy.")],
-    port: Annotated[int, typer.Option(min=1, max=65535, help="The port on 127.0.0.1.")] = 5000,
-    timeout_s: Annotated[float, typer.Option(min=1, help="Time limit of a call.")] = DEFAULT_JOB_SECONDS,
-) -> None:
-    """Serve FLock's model protocol, so that a FLock client sees this network as one participant."""
-    from tier_local.extras.flock.participant import Participant
-    from tier_local.extras.flock.server import serve_calls
-
-    sign = 1 if score is FlockScore.LOSS else -1
-    serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_s), port)
-
-
-@job_command
-def network_policy(network: NetworkOption, out: OutOption) -> None:
-    """Write network-policy.json, which lists the digest of each hospital's policy."""
-    from collegium.common.system.files import atomic_write
-    from tier_local.common.files import make_output_folder
-    from tier_local.common.network import Network
-    from tier_local.site.policy.network_policy import build_network_policy
-
-    policy = build_network_policy(Network.read(network))
-    make_output_folder(out)
-    atomic_write(out / "network-policy.json", policy.canonical_bytes())
+    return validation
 
 
 @job_command
@@ -176,6 +123,19 @@ def parse_named_files(pairs: Sequence[str], option: str) -> dict[str, Path]:
     return files
 
 
+@contextmanager
+def _clean_up_on_signals() -> Iterator[None]:
+    """Unwind the block on a stop signal, and then die from it, so that the exit status shows it."""
+    for signal_number in _STOP_SIGNALS:
+        signal.signal(signal_number, _stop)
+    try:
+        yield
+    except _Stopped as stopped:
+        signal.signal(stopped.signal_number, signal.SIG_DFL)
+        os.kill(os.getpid(), stopped.signal_number)
+        raise
+
+
 def _stop(signal_number: int, _frame: FrameType | None) -> None:
     # A second signal must not interrupt the clean-up.
     for ignored in _STOP_SIGNALS:
@@ -208,12 +168,6 @@ def _show_progress(out_folder: Path) -> Iterator[None]:
         finished.set()
         poller.join()
 
-
-node_app = typer.Typer(add_completion=False)
-node_app.command("server")(serve)
-node_app.command("policy")(network_policy)
-node_app.command()(validate_adapter)
-node_app.command()(flock)
 
 # For `python -m tier_local`. Plain tracebacks: they go to a log file, and Typer's would show local variables.
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)

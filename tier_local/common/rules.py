@@ -72,7 +72,7 @@ _PUBLIC_MESSAGES = {
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this trainer",
     Rule.PLUGINS: "the hospital has not approved the task's plugin; its staff can run "
-    "`collegium hospital plugin approve`",
+    "`collegium hospital plugin --approve`",
     Rule.WORKFLOWS: "the policy does not permit this workflow, in which another hospital sees the update",
     Rule.PEERS: "the swarm's hospitals or their keys are not those in the policy",
     Rule.DESTINATIONS: "the policy does not permit this destination of the results",

@@ -22,7 +22,7 @@ from tier_local.site.weights import RECOMPUTED_FOLDER
 _RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "
     "budget spent since then, and it has no records or models. Bring these up to date, and then run "
-    "`collegium hospital resume`. Private tasks also need `collegium hospital privacy recover`."
+    "`collegium hospital resume`. Private tasks also need `collegium hospital budget --recover`."
 )
 
 

@@ -10,7 +10,7 @@ from collegium.common.machine.services import mark_as_service
 from collegium.common.machine.units import COLLEGIUM_PROGRAM
 from collegium.common.system.api_settings import build_api_command
 from collegium.common.system.supervisor import Program, RestartPolicy, supervise
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.nvflare.provisioning.hospital import NO_CERTIFICATE_MESSAGE, prepare_kit
 from tier_local.nvflare.runners.participant import LOG_FILE, serve
 

@@ -55,7 +55,7 @@ def network_checks(
             found += [
                 failed(
                     name,
-                    f"not in `sites`, but may still connect: run `collegium node hospital remove {name}`",
+                    f"not in `sites`, but may still connect: run `collegium node hospital --remove {name}`",
                 )
                 for name in members
                 if name not in names

@@ -336,7 +336,7 @@ class _Private(Mechanism):
         if needs_recovery(self._scope.site.state_folder):
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
-                "the egress log was restored or replaced; run `collegium hospital privacy recover`",
+                "the egress log was restored or replaced; run `collegium hospital budget --recover`",
             )
         scope = self._scope
         return TaskAccount(log, policy, scope.spec.digest, self._settings, scope.has_waiver(policy))

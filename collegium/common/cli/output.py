@@ -33,10 +33,8 @@ ErrorTranslator = Callable[[], AbstractContextManager[None]]
 """Returns a context manager that re-raises expected errors as `CommandError`."""
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
-NotifyOption = Annotated[
-    bool,
-    typer.Option("--notify", help="Also send a test message to each destination in the setting `notify`."),
-]
+NOTIFY_HELP = "Also send a test message to each destination in the setting `notify`."
+NotifyOption = Annotated[bool, typer.Option("--notify", help=NOTIFY_HELP)]
 
 
 class CommandError(Exception):

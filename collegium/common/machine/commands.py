@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import typer
 from pydantic import TypeAdapter, ValidationError
@@ -31,6 +31,10 @@ from contracts.sanitize import describe_validation_error
 
 DECISIONS_FOLDER = "decisions"
 """The folder, next to a node's settings, with its operator's decision about each task."""
+ConfigOption = Annotated[
+    Path | None,
+    typer.Option(envvar="COLLEGIUM_CONFIG", readable=False, help="Path of the settings, if not the default."),
+]
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
 _OPERATION_TIMEOUT_S = 12 * 3600
@@ -188,30 +192,38 @@ def owner_name(path: Path) -> str:
 
 
 def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) -> _T:
-    """Run a function as the folder's owner, with the folder locked, and return its result.
+    """Like `call_as_owner`, for a step of a setup. It fails if another setup has locked the folder."""
+
+    def work_alone() -> _T:
+        with lock_setup_folder(folder):
+            return work()
+
+    return call_as_owner(folder, result_type, work_alone)
+
+
+def call_as_owner(path: Path, result_type: type[_T], work: Callable[[], _T]) -> _T:
+    """Run a function as the owner of a file or folder, and return its result.
 
     Root must not write where another user can plant symlinks, so it forks a child that drops privileges.
 
     Args:
-        folder: The folder whose owner runs the function.
+        path: The path whose owner runs the function.
         result_type: The type against which the result is validated.
         work: The function.
 
     Raises:
-        CommandError: The function raised an expected error, the child died, or the folder is locked.
+        CommandError: The function raised an expected error, or the child died.
     """
     with translate_errors():
-        if find_owner(folder) is None:
-            with lock_setup_folder(folder):
-                return work()
+        if find_owner(path) is None:
+            return work()
     parent = os.getpid()
 
     def as_owner() -> _T:
-        become_owner(folder)
+        become_owner(path)
         # The change of user has cancelled it.
         die_with_parent(parent, signal.SIGKILL)
-        with lock_setup_folder(folder):
-            return work()
+        return work()
 
     return run_operation(as_owner, result_type, Fork(keeps_files=True))
 

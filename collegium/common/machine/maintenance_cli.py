@@ -10,8 +10,8 @@ import typer
 
 from collegium.common.cli.output import CommandGroup, CommandResult, ErrorTranslator, bad_input, print_status
 from collegium.common.machine import encryption
+from collegium.common.machine.commands import ConfigOption
 from collegium.common.machine.errors import translate_errors
-from collegium.common.machine.token_cli import ConfigOption
 
 if TYPE_CHECKING:
     from pyrage.x25519 import Identity

@@ -45,6 +45,13 @@ class Check(BaseModel):
     detail: str
 
 
+class DoctorReport(BaseModel):
+    """The result of a hospital's or a node's doctor. It is ok if no check failed."""
+
+    is_ok: bool
+    checks: list[Check]
+
+
 def ok(name: str, detail: str) -> Check:
     """Return the result of a ``doctor`` health check that passed."""
     return Check(name=name, state="ok", detail=detail)

@@ -559,7 +559,7 @@ def parse_command(command: Sequence[str]) -> tuple[Sandbox, list[str]] | None:
 
 def _parse_arguments(words: Sequence[str]) -> tuple[Sandbox, list[str]]:
     parser = argparse.ArgumentParser(
-        prog="collegium hospital sandbox",
+        prog="python -m collegium.common.system.sandbox",
         description="Run a command with access to only the listed paths and ports.",
     )
     parser.add_argument("--read", type=Path, action="append", default=[], metavar="PATH")

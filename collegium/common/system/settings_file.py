@@ -199,11 +199,15 @@ def update_setting(path: Path, name: str, value: object, table: str | None = Non
     Args:
         path: The file. The caller must keep other writers out.
         name: The setting.
-        value: Its new value, which the caller has validated.
+        value: Its new value, which the caller has validated. None deletes it.
         table: The table that holds it; None for the top level.
     """
     document: Any = tomlkit.parse(read_text(path))
-    (document if table is None else document[table])[name] = _toml_item(value)
+    settings = document if table is None else document[table]
+    if value is None:
+        del settings[name]
+    else:
+        settings[name] = _toml_item(value)
     _overwrite(path, tomlkit.dumps(document).encode(), ".bak")
 
 

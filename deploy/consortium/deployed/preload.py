@@ -28,7 +28,7 @@ _SERVICES = (
     "coincurve",
     "collegium.common.chain.bindings",
     "deploy.node.inner_backend",
-    "tier_global.cli.start",
+    "tier_global.daemon.start",
     "tier_global.daemon.status_reporter",
     "tier_global.flower.supernode.daemon",
     "tier_global.flower.supernode.message_process",

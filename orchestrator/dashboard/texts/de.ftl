@@ -641,7 +641,7 @@ new-group = Keiner (neue Gruppe)
 create-invite = Einladung erstellen
 network-name = Name des Verbunds
 allowed-characters = Buchstaben A–Z, Ziffern, Leerzeichen, Punkte und Bindestriche.
-group-hint = Verbünde einer Gruppe teilen sich einen Sitz und ihre Punkte. Der Eigentümer der Gruppe muss zuvor mit <code>collegium node group consent</code> zustimmen.
+group-hint = Verbünde einer Gruppe teilen sich einen Sitz und ihre Punkte. Der Eigentümer der Gruppe muss zuvor mit <code>collegium node group --consent</code> zustimmen.
 
 ## networks/list.html
 

@@ -641,7 +641,7 @@ new-group = None (new group)
 create-invite = Create invite
 network-name = Network name
 allowed-characters = Letters A–Z, digits, spaces, dots and hyphens.
-group-hint = Networks in a group share one seat and their points. The group's owner must first consent with <code>collegium node group consent</code>.
+group-hint = Networks in a group share one seat and their points. The group's owner must first consent with <code>collegium node group --consent</code>.
 
 ## networks/list.html
 

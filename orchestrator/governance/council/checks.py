@@ -80,8 +80,8 @@ def _check_admission(projection: ProjectionRepository, call: Admit, now_unix_s: 
     if consent is None or not consent.allows(call.signer, now_unix_s):
         raise ConflictError(
             f"group {group.group} belongs to {group.owner}, which has not consented to this admission; "
-            f"use an unused group number, or ask that network to run `collegium node group consent "
-            f"--node {call.node} --signer {call.signer}`",
+            f"use an unused group number, or ask that network to run `collegium node group --consent "
+            f"{call.node} --signer {call.signer}`",
             code="consent_missing",
         )
 

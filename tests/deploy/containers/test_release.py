@@ -84,7 +84,9 @@ def test_the_hubs_commands_work(dist: Path, tmp_path: Path) -> None:
 
 def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     shell = role_shell("node", tmp_path)
-    assert shell.run("collegium node bundle") == Shell(REPOSITORY).run(".venv/bin/collegium node bundle")
+    bundle = "python -c 'from tier_global.flower.bundle import installed_bundle; print(installed_bundle())'"
+    assert shell.run(bundle) == Shell(REPOSITORY).run(f".venv/bin/{bundle}")
+    shell.run("collegium node --help")
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
     shell.run(
         "python -c 'import tier_local.cli.jobs, tier_local.nvflare.controller, "

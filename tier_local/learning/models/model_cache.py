@@ -117,7 +117,7 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
             # Drafts name a model only by its source, so a source must not change its meaning.
             raise InvalidInputError(
                 f"{source} already names another model in {cache}; add this one under a new name: collegium "
-                f"hospital model add folder:NAME --path {folder} --model-cache {cache}"
+                f"hospital fetch-model --source folder:NAME --folder {folder} --model-cache {cache}"
             )
         atomic_write(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
         return digest
@@ -219,8 +219,8 @@ def _add_atomically(source: Source, folder: Path | None, cache: Path) -> str:
 
 
 def _add_command(source: Source, cache: Path) -> str:
-    at = " --path FOLDER" if isinstance(source, FolderSource) else ""
-    return f"collegium hospital model add {source}{at} --model-cache {cache}"
+    at = " --folder FOLDER" if isinstance(source, FolderSource) else ""
+    return f"collegium hospital fetch-model --source {source}{at} --model-cache {cache}"
 
 
 @contextmanager

@@ -191,7 +191,7 @@ def open_plugin(digest: str, cache: Path) -> Plugin:
         problem = "was changed"
     raise InvalidInputError(
         f"the plugin {digest} {problem} in {cache}; run `collegium plugin install WHEEL`, or at a hospital "
-        "`collegium hospital plugin approve WHEEL`"
+        "`collegium hospital plugin --approve DIGEST --wheel WHEEL`"
     )
 
 

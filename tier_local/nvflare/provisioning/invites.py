@@ -86,7 +86,7 @@ class HospitalInvite(BaseModel):
             return cls.model_validate_json(text)
         except ValidationError as error:
             fault = describe_validation_error(error, "the file")
-            message = f"not an invite from `collegium node hospital invite` ({fault})"
+            message = f"not an invite from `collegium node invite` ({fault})"
             raise bad_input(message, "invalid_invite") from None
 
     @property
@@ -319,7 +319,7 @@ def _translate_refusal(invite: HospitalInvite, error: ConnectionFailedError) -> 
     if error.code == "key_replaced":
         return ConflictError(
             "the invite was used for another key. Unless that was you, it was stolen: have the network run "
-            f"`collegium node hospital remove {invite.name}` at once. Then ask for another invite",
+            f"`collegium node hospital --remove {invite.name}` at once. Then ask for another invite",
             "invite_used",
         )
     if error.code == "not_a_member":

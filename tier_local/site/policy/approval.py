@@ -152,22 +152,6 @@ def refuse_task(policy_file: Path, digest: str) -> None:
         replace_policy(policy_file, policy.model_copy(update={"refusals": refusals}))
 
 
-def revoke_task(policy_file: Path, digest: str) -> None:
-    """Remove a task's grant from the policy file. Running work on the task stops at its next policy check.
-
-    Raises:
-        PolicyRefusalError: The policy is missing, unsafe or invalid.
-        InvalidInputError: The task has no grant, or the policy cannot be written.
-    """
-    with locked_folder(policy_file.parent):
-        policy = read_policy(policy_file)
-        if not policy.approves(digest):
-            raise InvalidInputError(
-                f"{digest} is not approved; `collegium hospital tasks` lists the approved tasks"
-            )
-        replace_policy(policy_file, without_grants(policy, [digest]))
-
-
 def without_grants(policy: Policy, digests: Collection[str]) -> Policy:
     """Return a policy in which these tasks have no grant."""
     grants = {digest: grant for digest, grant in policy.grants.items() if digest not in digests}
@@ -206,7 +190,7 @@ def replace_policy(policy_file: Path, policy: Policy) -> None:
     data = (json.dumps(fields, indent=2, ensure_ascii=False) + "\n").encode()
     if len(data) > MAX_POLICY_BYTES:
         raise InvalidInputError(
-            f"{policy_file} is full; revoke finished tasks with `collegium hospital revoke`"
+            f"{policy_file} is full; end finished tasks' approvals with `collegium hospital refuse`"
         )
     remedy = "edit it as the user who owns it"
     status = policy_file.stat()

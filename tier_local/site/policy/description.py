@@ -1,4 +1,4 @@
-"""Human-readable description of a policy, for `collegium hospital policy check`."""
+"""Human-readable description of a policy, for `collegium hospital policy`."""
 
 from collections.abc import Iterator
 

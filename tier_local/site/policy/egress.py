@@ -225,7 +225,7 @@ def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
         except OSError as error:
             raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}") from error
         except ValueError as error:
-            remedy = "find the cause, then run `collegium hospital privacy recover --assume-spent`"
+            remedy = "find the cause, then run `collegium hospital budget --recover --assume-spent`"
             raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}; {remedy}") from error
         yield EgressLog(folder, descriptor, rows, marks)
 

@@ -232,9 +232,7 @@ class Policy(_PolicyModel):
     @model_validator(mode="after")
     def _check_peers(self) -> Self:
         if (self.secure_aggregation or "swarm" in self.workflows) and self.site not in self.peers:
-            raise ValueError(
-                "peers: list each hospital's `collegium hospital privacy fingerprint`, also yours"
-            )
+            raise ValueError("peers: list each hospital's key from `collegium hospital status`, also yours")
         if len(set(self.peers.values())) < len(self.peers):
             raise ValueError("peers: each hospital needs a key of its own")
         if self.secure_aggregation and len(self.peers) < self.secure_aggregation.min_sites:
@@ -320,7 +318,7 @@ def find_plugin_refusal(policy: Policy, plugin: str | None) -> PolicyRefusalErro
         return None
     return PolicyRefusalError(
         Rule.PLUGINS,
-        f"the plugin {plugin} is not approved; review it with `collegium hospital plugin approve {plugin}`",
+        f"the plugin {plugin} is not approved; review it with `collegium hospital plugin --approve {plugin}`",
     )
 
 

@@ -1,4 +1,4 @@
-"""The application, and the endpoints that every machine has: health, metrics, tokens, audit log and jobs."""
+"""The application, and the endpoints that every machine has: health, metrics, audit log and jobs."""
 
 import asyncio
 import time
@@ -20,24 +20,15 @@ from prometheus_client import CollectorRegistry, Gauge, Info, generate_latest
 from pydantic import BaseModel
 
 import collegium
-from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.cli.output import CommandError
 from collegium.common.machine.api.jobs import JobRunner
 from collegium.common.machine.api.notifications import NotifySettings
-from collegium.common.machine.api.routing import MAX_JOB_WAIT_S, AccessControl, ContextDep, create_routers
-from collegium.common.machine.api.store import (
-    ApiStore,
-    AuditCheck,
-    AuditEvent,
-    Job,
-    NewToken,
-    Scope,
-    Token,
-    TokenRequest,
-)
+from collegium.common.machine.api.routing import MAX_JOB_WAIT_S, AccessControl, create_router, wait_for_job
+from collegium.common.machine.api.store import ApiStore, AuditCheck, AuditEvent, Job
+from collegium.common.machine.api.tokens import Scope
 from collegium.common.machine.errors import translate_errors
 from collegium.common.notifications.metrics import WaitCollector
 from collegium.common.system.api_settings import ApiSettings
-from collegium.common.system.checks import Check
 from collegium.common.system.sandbox import Sandbox
 from collegium.common.web.header_limits import HeaderLimitMiddleware
 from collegium.common.web.headers import HeadersMiddleware
@@ -48,8 +39,6 @@ from collegium.common.web.problems import install_error_handlers
 from contracts.api.base import ListPage
 from contracts.api.lifecycle import TaskStatus
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
-
-Id = Annotated[int, fastapi.Path(ge=1, le=MAX_SAFE_INTEGER)]
 
 _ABOUT = (
     "Send a token of this machine as `Authorization: Bearer TOKEN`. The scope `operate` includes `read`, and "
@@ -63,7 +52,7 @@ _ANONYMOUS_THREADS = anyio.CapacityLimiter(2)
 """Requests without a token must not occupy the threads that the others need."""
 
 public = APIRouter(route_class=JsonRoute, tags=["No token"])
-read, operate, policy = create_routers()
+read, operate = create_router(Scope.READ), create_router(Scope.OPERATE)
 
 
 class Liveness(BaseModel):
@@ -81,13 +70,6 @@ class Readiness(Liveness):
     certificate_expires_unix_s: int | None = None
 
 
-class DoctorReport(BaseModel):
-    """The result of a doctor job."""
-
-    is_ok: bool
-    checks: list[Check]
-
-
 @dataclass(frozen=True)
 class Health:
     """The input of `/readyz` and `/metrics`. A site that is not connected has no version."""
@@ -103,7 +85,7 @@ class MachineApi:
 
     Attributes:
         title: The title in the OpenAPI schema.
-        routers: The machine's own endpoints.
+        routers: The routes of the machine's operations.
         configure: Given the settings file, returns its `api` setting and the access that the API needs
             outside the machine's folder.
         read_startup_settings: Returns the settings that the API reads only once. It restarts if they change.
@@ -112,7 +94,6 @@ class MachineApi:
         read_notify_settings: Given the settings file, returns where its notices go.
         apply_settings: Called at the start and after each edit of the settings file.
         run_in_background: Given the settings file, runs in a thread for as long as the API does.
-        has_reviewers: Whether its tokens can have the scope `review`.
     """
 
     title: str
@@ -124,12 +105,11 @@ class MachineApi:
     read_notify_settings: Callable[[Path], NotifySettings]
     apply_settings: Callable[[Path], None] | None = None
     run_in_background: Callable[[Path], None] | None = None
-    has_reviewers: bool = False
 
 
 def create_app(api: MachineApi, settings_file: Path) -> FastAPI:
     """Build a machine's application. It reads the settings file again for each request."""
-    routes = [route for router in (public, *api.routers, read, operate, policy) for route in router.routes]
+    routes = [route for router in (public, *api.routers, read, operate) for route in router.routes]
     app = FastAPIOffline(
         None,
         None,
@@ -185,11 +165,11 @@ async def get_liveness() -> Liveness:
 
 
 @public.get("/readyz", responses={503: {"model": Readiness}})
-async def get_readiness(context: ContextDep) -> Readiness:
+async def get_readiness(request: Request, response: Response) -> Readiness:
     """Check that the machine can take part in rounds. The status is 503 if it cannot."""
-    health = await anyio.to_thread.run_sync(_read_health, context.request, limiter=_ANONYMOUS_THREADS)
+    health = await anyio.to_thread.run_sync(_read_health, request, limiter=_ANONYMOUS_THREADS)
     if health.problems:
-        context.response.status_code = HTTPStatus.SERVICE_UNAVAILABLE
+        response.status_code = HTTPStatus.SERVICE_UNAVAILABLE
     return Readiness(
         version=collegium.__version__,
         problems=list(health.problems),
@@ -200,9 +180,9 @@ async def get_readiness(context: ContextDep) -> Readiness:
 
 
 @read.get("/metrics", response_class=PlainTextResponse)
-def get_metrics(context: ContextDep) -> Response:
+def get_metrics(request: Request) -> Response:
     """Get readiness, sites, waits, versions and expiry dates in Prometheus's text format."""
-    health, registry = _read_health(context.request), CollectorRegistry()
+    health, registry = _read_health(request), CollectorRegistry()
 
     def gauge(name: str, description: str, *labels: str) -> Gauge:
         return Gauge(f"collegium_{name}", description, labels, registry=registry)
@@ -225,9 +205,9 @@ def get_metrics(context: ContextDep) -> Response:
             expires_unix_s
         )
     tokens = gauge("token_expiry_timestamp_seconds", "Expiry of an API token.", "id", "name")
-    for token in context.store.list_tokens():
+    for token in _get_store(request).list_tokens():
         tokens.labels(token.id, token.name).set(token.expires_unix_s)
-    state = context.request.app.state
+    state = request.app.state
     gauge("notify_failing", "Destinations whose last notification failed.").set(
         len(state.notifier.failures) if state.notifier else 0
     )
@@ -238,55 +218,38 @@ def get_metrics(context: ContextDep) -> Response:
 
 
 @read.get("/v1/audit")
-def list_audit_events(context: ContextDep, paging: PagingDep) -> ListPage[AuditEvent]:
+def list_audit_events(request: Request, paging: PagingDep) -> ListPage[AuditEvent]:
     """List the changes and the refused requests, oldest first."""
-    return paging.respond(context.store.list_events(paging.after(int), paging.limit))
+    return paging.respond(_get_store(request).list_events(paging.after(int), paging.limit))
 
 
 @read.get("/v1/audit/check")
-def check_audit_log(context: ContextDep) -> AuditCheck:
+def check_audit_log(request: Request) -> AuditCheck:
     """Check the audit log's hash chain. To notice a log that was rewritten, keep `last_hash` elsewhere."""
-    return context.store.check_audit_log()
+    return _get_store(request).check_audit_log()
 
 
 @operate.get("/v1/jobs")
-def list_jobs(context: ContextDep, paging: PagingDep) -> ListPage[Job]:
+def list_jobs(request: Request, paging: PagingDep) -> ListPage[Job]:
     """List the jobs, oldest first."""
-    return paging.by_position(context.store.list_jobs())
+    return paging.by_position(_get_store(request).list_jobs())
 
 
 @operate.get("/v1/jobs/{job_id}")
 async def get_job(
-    job_id: Id,
-    context: ContextDep,
+    job_id: Annotated[int, fastapi.Path(ge=1, le=MAX_SAFE_INTEGER)],
+    request: Request,
     wait_s: Annotated[
         int, Query(ge=0, le=MAX_JOB_WAIT_S, description="Wait up to this long for the job to end.")
     ] = 0,
 ) -> Job:
     """Get a job's progress, result or error."""
-    return await context.wait_for_job(job_id, wait_s)
+    return await wait_for_job(_get_store(request), job_id, wait_s)
 
 
-@policy.get("/v1/tokens")
-def list_tokens(context: ContextDep, paging: PagingDep) -> ListPage[Token]:
-    """List the tokens, without their secrets."""
-    return paging.by_position(context.store.list_tokens())
-
-
-@policy.post("/v1/tokens", status_code=HTTPStatus.CREATED)
-def create_token(body: TokenRequest, context: ContextDep) -> NewToken:
-    """Create a token. Its secret is shown only in this response."""
-    if body.scope is Scope.REVIEW and not context.request.app.state.api.has_reviewers:
-        raise bad_input("only a hospital has the scope review")
-    token = context.store.create_token(body, context.token)
-    context.audit(token.model_dump_json(exclude={"secret"}))
-    return token
-
-
-@policy.delete("/v1/tokens/{token_id}", status_code=HTTPStatus.NO_CONTENT)
-def revoke_token(token_id: Id, context: ContextDep) -> None:
-    """Revoke a token and all that derive from it."""
-    context.store.revoke_token(token_id)
+def _get_store(request: Request) -> ApiStore:
+    store: ApiStore = request.app.state.store
+    return store
 
 
 def _read_health(request: Request) -> Health:

@@ -15,7 +15,7 @@ from collegium.common.machine.errors import ConflictError
 from collegium.common.system.isolation import CRASHED, Spawn
 
 ProgressCallback = Callable[[str], None]
-Operation = Callable[[ProgressCallback], object]
+JobWork = Callable[[ProgressCallback], object]
 """A picklable function whose result can be converted to JSON."""
 
 _STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}
@@ -36,7 +36,7 @@ class JobRunner:
         for job in store.list_jobs():
             _fail_if_running(store, job, "interrupted", "the API was restarted; send the request again")
 
-    def start(self, job: Job, operation: Operation, clean_up: Callable[[], None]) -> None:
+    def start(self, job: Job, work: JobWork, clean_up: Callable[[], None]) -> None:
         """Start a job, and call `clean_up` when its process has ended.
 
         Raises:
@@ -47,12 +47,12 @@ class JobRunner:
                 raise ConflictError(f"job {latest} of this kind is still running: wait for it", "job_running")
             self._store.save_job(job)
             self._latest[job.kind] = job.id
-        threading.Thread(target=self._supervise, args=(job, operation, clean_up), daemon=True).start()
+        threading.Thread(target=self._supervise, args=(job, work, clean_up), daemon=True).start()
 
-    def _supervise(self, job: Job, operation: Operation, clean_up: Callable[[], None]) -> None:
+    def _supervise(self, job: Job, work: JobWork, clean_up: Callable[[], None]) -> None:
         try:
             try:
-                result = run_operation(partial(_run, self._store, job, operation), object, Spawn(job.kind))
+                result = run_operation(partial(_run, self._store, job, work), object, Spawn(job.kind))
             finally:
                 clean_up()
             self._store.save_job(Job(id=job.id, kind=job.kind, state="succeeded", result=result))
@@ -69,7 +69,7 @@ def _fail_if_running(store: ApiStore, job: Job, code: str, detail: str, status: 
         store.save_job(Job(id=job.id, kind=job.kind, state="failed", error=error))
 
 
-def _run(store: ApiStore, job: Job, operation: Operation) -> object:
+def _run(store: ApiStore, job: Job, work: JobWork) -> object:
     return to_jsonable_python(
-        operation(lambda message: store.save_job(job.model_copy(update={"progress": message})))
+        work(lambda message: store.save_job(job.model_copy(update={"progress": message})))
     )

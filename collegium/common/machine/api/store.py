@@ -2,16 +2,16 @@
 
 import time
 import weakref
-from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, Field
 from sqlalchemy import URL, delete, inspect, select, text
 
 from collegium.common.access.audit_log import AuditLog, AuditLogRow
 from collegium.common.database.unit_of_work import UnitOfWork, connect_database
 from collegium.common.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
+from collegium.common.machine.api.tokens import MAX_WRITE_TOKEN_DAYS, NewToken, Scope, Token, TokenRequest
 from collegium.common.machine.errors import NotFoundError
 from collegium.common.notifications.tables import SentNotice
 from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
@@ -19,71 +19,14 @@ from collegium.common.system.files import write_private
 from collegium.common.web.audit_context import AuditContext, build_local_context
 from collegium.common.web.keyset import Key, Page
 from collegium.common.web.tokens import require_within_lifetime
-from contracts.api.base import Name, StrictInteger
 from contracts.audit.hash_chain import check_chain
 from contracts.audit.log import AuditEntry, AuditOutcome, AuditRow
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import DAY_S
 
-MAX_WRITE_TOKEN_DAYS = 90
-
-
-class Scope(StrEnum):
-    """The permissions of a token.
-
-    `operate` includes `read`, and `policy` includes all. `review`, at a hospital, includes no other: it reads
-    what the review of a task needs, approves and refuses.
-    """
-
-    READ = "read"
-    OPERATE = "operate"
-    POLICY = "policy"
-    REVIEW = "review"
-
-    def includes(self, other: "Scope") -> bool:
-        """Return whether a token with this scope may do what requires `other`."""
-        return self in (other, Scope.POLICY) or (self, other) == (Scope.OPERATE, Scope.READ)
-
-
-class TokenRequest(BaseModel):
-    """A new token's name, scope and lifetime.
-
-    Only a `read` token may be valid for more than 90 days, or outlive the token that creates it. Without
-    `days`, any other expires with that token.
-    """
-
-    model_config = ConfigDict(extra="forbid")
-
-    name: Annotated[Name, Field(examples=["prometheus"])]
-    scope: Scope
-    days: Annotated[StrictInteger, Field(ge=1, le=3650)] | None = None
-
-    @model_validator(mode="after")
-    def _limit_lifetime(self) -> Self:
-        if self.scope is not Scope.READ and self.days and self.days > MAX_WRITE_TOKEN_DAYS:
-            raise ValueError(f"only a read token may be valid for more than {MAX_WRITE_TOKEN_DAYS} days")
-        return self
-
-
-class Token(BaseModel):
-    """An API token, without its secret."""
-
-    model_config = ConfigDict(from_attributes=True)
-
-    id: int
-    name: str
-    scope: Scope
-    expires_unix_s: int
-
-
-class NewToken(Token):
-    """An API token with its secret, which is shown only once."""
-
-    secret: str
-
 
 class AuditEvent(AuditRow):
-    """A row of the audit log. `detail` has arguments that the URL lacks; `body_digest` is its SHA-256."""
+    """A row of the audit log. `detail` has arguments or results, as JSON; `body_digest` is its SHA-256."""
 
     detail: str | None
 

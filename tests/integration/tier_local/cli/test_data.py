@@ -129,8 +129,8 @@ def test_a_file_without_a_usable_record_is_refused(
     check = ("check", "draft.json", "notes.tsv")
     missing = collegium(tmp_path, *check, "--model-cache", "none")
     assert missing.returncode == 2
-    assert "collegium hospital model add folder:tiny" in missing.stderr
-    added = collegium(tmp_path, "hospital", "model", "add", "folder:tiny", "--path", model, *cache)
+    assert "collegium hospital fetch-model --source folder:tiny" in missing.stderr
+    added = collegium(tmp_path, "hospital", "fetch-model", "--source=folder:tiny", "--folder", model, *cache)
     assert added.returncode == 0, added.stderr
     refused = collegium(tmp_path, *check, *cache)
     assert refused.returncode == 2

@@ -16,7 +16,7 @@ from tests.support.operator_api import open_client
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.files import read_spec
 from tier_local.hospital.api import API
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,

@@ -15,7 +15,7 @@ import pytest
 import collegium
 from collegium.common.cli.output import CommandError
 from collegium.common.machine.api import jobs
-from collegium.common.machine.api.store import Scope
+from collegium.common.machine.api.tokens import Scope
 from contracts.digests import file_digest, sha256_digest
 from deploy.demo import random_llama
 from tests.support import kind_data
@@ -31,7 +31,7 @@ from tier_local.common.rules import Rule
 from tier_local.exchange.messages import is_failure
 from tier_local.hospital.api import API
 from tier_local.hospital.datasets import Registration
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site
 from tier_local.learning.data.records import RECORD_FILES, count_lines
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
@@ -84,14 +84,18 @@ def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: 
 
 
 def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task: DraftedTask) -> None:
-    site.run("personalize", task.folder, exit_code=2)
-    site.run("personalize", task.folder, "--digest", task.spec.digest, exit_code=2)
-    site.run("comparison", task.spec.digest, exit_code=2)
-    result = site.run("personalize", task.folder, "--digest", task.spec.initial_adapter_digest, "--rounds", 1)
-    assert site.run("comparison", task.spec.digest) == result
-    assert result["comparison"]["patients"] == count_lines(site.home / "records/test.jsonl")
-    assert not result["comparison"]["notes"]
-    own, shared = collegium.Run.load(result["folder"]), collegium.Run.load(task.folder)
+    command = ("personalize", task.spec.digest, "--model", task.folder / "adapter.safetensors")
+    site.run(*command, exit_code=2)
+    site.run(*command, "--model-digest", task.spec.digest, exit_code=2)
+    site.run("model", task.spec.digest, "--comparison", exit_code=2)
+    result = site.run(*command, "--model-digest", task.spec.initial_adapter_digest, "--rounds", 1)
+    assert site.run("model", task.spec.digest, "--comparison") == result
+    assert result["patients"] == count_lines(site.home / "records/test.jsonl")
+    assert not result["notes"]
+    own, shared = (
+        collegium.Run.load(site.hospital.find_results(task.spec.digest)),
+        collegium.Run.load(task.folder),
+    )
     (adjusted,), (plain,) = own.predict(ROWS[:1], adapter="shared"), shared.predict(ROWS[:1])
     assert adjusted["probability_yes"] < plain["probability_yes"] - 0.1
 
@@ -202,16 +206,16 @@ def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) ->
     digest = sha256_digest(model := build_final_model(spec))
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.TASKS
     decode_success(site.deliver(task.spec, build_final_model(task.spec)))
-    site.hospital.revoke_task(task.spec.digest)
+    site.hospital.refuse_task(task.spec.digest)
     site.hospital.approve_task(spec, build_grant("default", 1, ["train", "evaluate"]))
     away = (site.home / "records").rename(site.home / "away")
     decode_success(site.deliver(spec, model))
     away.rename(site.home / "records")
     assert is_failure(site.deliver(spec, model[:-4] + bytes(4), digest))
     assert is_failure(site.deliver(spec, bytes(len(model))))
-    assert digest in str(site.run("final-model", spec.digest))
-    site.run("final-model", task.spec.digest, exit_code=2)
-    site.run("personalize", spec.digest, "--digest", spec.digest, exit_code=2)
+    assert digest in str(site.run("model", spec.digest))
+    site.run("model", task.spec.digest, exit_code=2)
+    site.run("personalize", spec.digest, "--model-digest", spec.digest, exit_code=2)
     site.run("personalize", spec.digest, "--rounds", 1)
     pause_site(site.hospital.file)
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.PAUSED
@@ -233,10 +237,8 @@ def test_a_job_cannot_pass_off_another_file_as_delivered(site: Site, task: Draft
 def test_the_api_personalizes_compares_exports_and_recalibrates(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def start(
-        runner: jobs.JobRunner, job: Any, operation: jobs.Operation, clean_up: Callable[[], None]
-    ) -> None:
-        pickle.loads(pickle.dumps(operation))(print)  # noqa: S301
+    def start(runner: jobs.JobRunner, job: Any, work: jobs.JobWork, clean_up: Callable[[], None]) -> None:
+        pickle.loads(pickle.dumps(work))(print)  # noqa: S301
         clean_up()
 
     monkeypatch.setattr(jobs.JobRunner, "start", start)
@@ -306,10 +308,16 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
     site.hospital.check_dataset(
         built.spec, write_rows(tmp_path / "rows", rows), (), print, register=Registration()
     )
-    result = site.run("personalize", built.folder, "--digest", built.spec.initial_adapter_digest)
-    losses = {name: each["loss_nats"]["value"] for name, each in result["comparison"]["models"].items()}
+    model = (
+        "--model",
+        built.folder / "adapter.safetensors",
+        "--model-digest",
+        built.spec.initial_adapter_digest,
+    )
+    result = site.run("personalize", built.spec.digest, *model)
+    losses = {name: each["loss_nats"]["value"] for name, each in result["models"].items()}
     assert max(losses["alone"], losses["personalized"]) < losses["shared"]
-    again = collegium.Run.load(result["folder"], drafted.model_cache).evaluate(
+    again = collegium.Run.load(site.hospital.find_results(built.spec.digest), drafted.model_cache).evaluate(
         site.home / "records/test.jsonl", intervals=False
     )
     assert again.models["personalized"]["loss_nats"].value == pytest.approx(losses["personalized"], rel=1e-4)

@@ -17,7 +17,7 @@ from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.common.rules import Rule
 from tier_local.exchange.messages import UpdateReply
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site, resume_site
 from tier_local.learning.training.learner import Learner
 from tier_local.site.checkpoints import delete_checkpoints
@@ -77,7 +77,7 @@ def test_a_hospital_stops_when_the_budget_is_spent(
     spent = [0.0]
     for _ in range(releases):
         assert work_anew(site, task, kind) is None
-        report = run("hospital", "privacy", "budget", "--config", site.home)
+        report = run("hospital", "budget", "--config", site.home)
         assert spent[-1] < report["tasks"][0]["epsilon"] == report["total"]["epsilon"] < 8
         spent.append(report["tasks"][0]["epsilon"])
     assert (report["tasks"][0]["unit"], report["unprotected_releases"]) == ("patient", 0)
@@ -153,7 +153,7 @@ def test_refused_requests_cannot_fill_the_egress_log(
     assert {work_anew(site, task) for _ in range(6)} == {Rule.PAUSED}
     assert len(read_rows(site.home / "state")) == 3
     resume_site(site.hospital.file)
-    site.hospital.revoke_task(task.spec.digest)
+    site.hospital.refuse_task(task.spec.digest)
     assert {work_anew(site, task) for _ in range(3)} == {Rule.TASKS}
     assert len(read_rows(site.home / "state")) == 4
 
@@ -260,8 +260,8 @@ def test_a_restore_does_not_bring_spent_budget_back(
     assert work_anew(site, task) is Rule.PRIVACY_BUDGET
     run(
         "hospital",
-        "privacy",
-        "recover",
+        "budget",
+        "--recover",
         "--config",
         site.home,
         "--old-state",
@@ -270,8 +270,8 @@ def test_a_restore_does_not_bring_spent_budget_back(
     )
     run(
         "hospital",
-        "privacy",
-        "recover",
+        "budget",
+        "--recover",
         "--config",
         site.home,
         f"--old-state={old / 'state'}" if has_old_state else "--assume-spent",

@@ -48,8 +48,7 @@ def test_an_audit_finds_memorization_and_sends_nothing(
     site.run("withdraw", "--line=1")
     result = run(
         "hospital",
-        "privacy",
-        "audit",
+        "leakage",
         "--spec",
         overfitting.file,
         "--rounds=1",
@@ -136,6 +135,6 @@ def test_a_private_draft_with_a_from_public_texts_learns(tmp_path: Path) -> None
         "--rounds=1",
         "--threads=1",
     )
-    result = run("hospital", "privacy", "audit", *options, "--out", tmp_path / "audit.html")
+    result = run("hospital", "leakage", *options, "--out", tmp_path / "audit.html")
     assert result["heldout_loss_nats"] < result["base_loss_nats"]
     assert read_spec(tmp_path / "task.json").training.secure_aggregation

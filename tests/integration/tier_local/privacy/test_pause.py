@@ -11,7 +11,8 @@ import pytest
 from fastapi.testclient import TestClient
 
 from collegium.common.machine.api import routing
-from collegium.common.machine.api.store import ApiStore, Scope
+from collegium.common.machine.api.store import ApiStore
+from collegium.common.machine.api.tokens import Scope
 from tests.integration.collegium.common.machine.test_backup import run
 from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.support.operator_api import authorize, open_client
@@ -88,7 +89,7 @@ def test_a_pause_needs_its_scope_and_is_audited(client: TestClient, file: Path) 
         client.request(method, "/v1/pause").raise_for_status()
         assert is_paused(file) == expected
     done = [row.operation for row in ApiStore(file).list_events(None, 9).items if row.outcome == "done"]
-    assert sorted(done) == ["DELETE /v1/pause", "PUT /v1/pause", "PUT /v1/pause"]
+    assert sorted(done) == ["pause", "pause", "resume"]
 
 
 def test_a_pause_has_no_rate_limit_and_needs_no_shared_thread(

@@ -24,7 +24,7 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
 from tier_local.common.errors import InnerRoundError, InvalidInputError, PluginError
 from tier_local.exchange.messages import is_failure
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.records import Record
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.base import ExportOptions
@@ -93,7 +93,7 @@ for attempt in (
     task = DraftedTask(tmp_path, "own", ROWS, ["--plugin", wheel, "--epsilon", "8"])
     spec, before = task.spec, list_kind_processes()
 
-    site.run("plugin", "approve", wheel, "--digest", spec.plugin)
+    site.run("plugin", "--approve", spec.plugin, "--wheel", wheel, "--yes")
     site.join(task, "public")
     policy = policy_file.read_bytes()
     for work in ("train", "evaluate", "statistics"):

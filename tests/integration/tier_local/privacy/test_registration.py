@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from collegium.common.machine.api.store import Scope
+from collegium.common.machine.api.tokens import Scope
 from collegium.common.system.checks import all_pass
 from tests.integration.collegium.common.machine import test_backup
 from tests.support.dicom_files import make_dicom, write_folder
@@ -205,7 +205,7 @@ def test_a_truncated_export_does_not_replace_the_records(
     assert site.hospital.list_datasets()[0].records == 200
 
     register(site, rows[:190], "--dataset=stays", "--refresh")
-    site.hospital.revoke_task(private.spec.digest)
+    site.hospital.refuse_task(private.spec.digest)
     register(site, rows[:30], "--dataset=stays", "--spec", private.file)
 
 
@@ -305,9 +305,9 @@ def test_a_waiver_in_advance_does_not_cover_files_that_were_copied_in(site: Site
 def test_a_deleted_data_set_leaves_nothing_to_its_successor(site: Site, pilot: DraftedTask) -> None:
     site.join(pilot, "stays")
     assert open_client(API, site.hospital.file).delete("/v1/datasets/stays").status_code == 409
-    site.run("datasets", "--delete", "stays", exit_code=3)
+    site.run("dataset", "--delete", "stays", exit_code=3)
     assert refusal(site, pilot) is None
-    site.run("datasets", "--delete", "stays", "--revoke-tasks")
+    site.run("dataset", "--delete", "stays", "--revoke-tasks")
     policy = site.hospital.read_policy()
     assert (policy.grants, policy.datasets) == ({}, {})
 
@@ -392,7 +392,7 @@ def test_a_recovery_brings_back_the_opt_outs_that_the_backup_lacks(
     backup, old = test_backup.back_up(site.home), site.home / "state"
     site.hospital.withdraw([], [1], [], ["P1-7", "unknown"], dry_run=False)
     home = test_backup.restore(backup)
-    test_backup.run("hospital", "privacy", "recover", "--config", home, "--old-state", old)
+    test_backup.run("hospital", "budget", "--recover", "--config", home, "--old-state", old)
     with open_ledger(old) as before, open_ledger(home / "state") as after:
         assert after.withdrawn_hashes() == before.withdrawn_hashes() != set()
         assert after.has_withdrawn_patients()

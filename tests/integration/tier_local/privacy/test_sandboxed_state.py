@@ -11,7 +11,7 @@ from tests.integration.tier_local.privacy.test_budget import approve_variant, si
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.egress import ROW_MARKS, read_rows
@@ -43,8 +43,8 @@ def run_in_sandbox(site: Site, script: str, shell: str = "sh") -> int:
 def recover(site: Site, *arguments: object, exit_code: int = 0) -> None:
     run(
         "hospital",
-        "privacy",
-        "recover",
+        "budget",
+        "--recover",
         "--assume-spent",
         *arguments,
         "--config",
@@ -74,7 +74,7 @@ def test_spent_budget_cannot_be_reset(site: Site, task: DraftedTask, attack: str
 def test_recovery_needs_every_task_that_was_charged(site: Site, task: DraftedTask) -> None:
     assert work_anew(site, task) is None
     other = approve_variant(site, task, name="other")
-    site.hospital.revoke_task(task.spec.digest)
+    site.hospital.refuse_task(task.spec.digest)
     run_in_sandbox(site, f"{ATTACK_MARKS}\nrm -rf ./*")
     recover(site, exit_code=2)
     assert work_anew(site, other) is Rule.PRIVACY_BUDGET

@@ -136,14 +136,6 @@ def test_every_positional_argument_has_help() -> None:
     assert "Parquet" in runner.invoke(app, ["check", "--help"]).stdout
 
 
-def test_the_sandbox_command_passes_its_arguments_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    executed: list[str] = []
-    monkeypatch.setattr(os, "execv", lambda _, arguments: executed.extend(arguments))
-    arguments = ["--read", "/srv", "--", "python", "--help"]
-    assert runner.invoke(app, ["hospital", "sandbox", *arguments]).exit_code == ExitCode.OK
-    assert executed[-6:] == ["collegium.common.system.sandbox", *arguments]
-
-
 def test_version_option_prints_the_package_version() -> None:
     result = runner.invoke(app, ["--version"])
     assert (result.exit_code, result.stdout) == (0, f"collegium {version('collegium')}\n")

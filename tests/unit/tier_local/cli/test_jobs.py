@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from contracts.adapter.manifest import Manifest, TensorSpec
+from deploy.node.cli import app as node_app
 from tests.support.task_specs import document
-from tier_local.cli.jobs import node_app, parse_named_files
+from tier_local.cli.jobs import parse_named_files
 from tier_local.common.errors import InvalidInputError
 
 
@@ -27,7 +28,7 @@ def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Return a function that runs the command, expects bad input, and returns the error line."""
 
     def run(*arguments: object) -> str:
-        assert node_app(["validate-adapter", *map(str, arguments)], standalone_mode=False) == 2
+        assert node_app(["validate", *map(str, arguments)], standalone_mode=False) == 2
         output = capsys.readouterr()
         assert output.out == ""
         assert output.err.startswith("error: ")

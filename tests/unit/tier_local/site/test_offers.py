@@ -16,7 +16,7 @@ from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tests.support.task_specs import changed, task_spec
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site
 from tier_local.learning.models.model_cache import model_path
 from tier_local.nvflare.provisioning.hospital import init_hospital, render_settings

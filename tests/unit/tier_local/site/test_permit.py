@@ -540,14 +540,15 @@ USER_FILE_READERS = {
     "learning/tasks/check",
     "learning/kinds/language/public_init",
     "hospital/cli",
-    "hospital/privacy_cli",
+    "hospital/leakage",
+    "hospital/operations/datasets",
     "deploy/consortium/baselines",
     "deploy/consortium/consortium",
 }
 # These write, delete or list a data set's files, or pass their names to a permit.
 FILE_MANAGERS = {
     "cli/task",
-    "hospital/operations",
+    "hospital/hospital",
     "nvflare/provisioning/hospital",
     "hospital/doctor",
     "nvflare/runners/sandbox_profiles",
@@ -572,8 +573,8 @@ FILE_MANAGERS = {
             r"publish_chunks|transport\.publish\(",
             {"exchange/transfers", "site/permit", "server/participants"},
         ),
-        (r"\bLocalWork\b", {"site/permit", "site/doctor", "hospital/personalization", "hospital/operations"}),
-        (r"\bInventory\b", {"site/permit", "hospital/doctor", "hospital/operations"}),
+        (r"\bLocalWork\b", {"site/permit", "site/doctor", "hospital/personalization", "hospital/hospital"}),
+        (r"\bInventory\b", {"site/permit", "hospital/doctor", "hospital/hospital"}),
     ],
 )
 def test_no_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:

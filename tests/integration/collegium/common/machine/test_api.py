@@ -16,7 +16,8 @@ from collegium.common.access.refusals import WINDOW_S
 from collegium.common.machine.api import routing
 from collegium.common.machine.api.app import MachineApi
 from collegium.common.machine.api.jobs import JobRunner
-from collegium.common.machine.api.store import ApiStore, Job, Scope, TokenRequest
+from collegium.common.machine.api.store import ApiStore, Job
+from collegium.common.machine.api.tokens import Scope, TokenRequest
 from collegium.common.machine.errors import ConflictError
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.web import rate_limiter
@@ -211,9 +212,7 @@ def test_a_change_is_audited_before_and_after(client: TestClient) -> None:
     first = client.get("/v1/audit?limit=1").json()
     second = client.get("/v1/audit", params={"cursor": first["next_cursor"]}).json()
     rows = first["items"] + second["items"]
-    assert {(row["principal"], row["operation"]) for row in rows} == {
-        ("token 1 (test)", "DELETE /v1/tokens/2")
-    }
+    assert {(row["principal"], row["operation"]) for row in rows} == {("token 1 (test)", "revoke token 2")}
     assert [(row["outcome"], row["reason"]) for row in rows] == [("started", None), ("refused", "not_found")]
 
 
@@ -222,7 +221,7 @@ def test_a_change_is_audited_before_and_after(client: TestClient) -> None:
     [
         "UPDATE audit_log SET principal = 'other' WHERE number = 1",
         "DELETE FROM audit_log WHERE number = 1",
-        "UPDATE audit_details SET text = '{}'",
+        "UPDATE audit_details SET text = '{}' WHERE rowid = 1",
     ],
 )
 def test_tampering_with_the_audit_log_is_found(client: TestClient, file: Path, tampering: str) -> None:

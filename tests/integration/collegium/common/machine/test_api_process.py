@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from collegium.common.machine.api.store import Scope
+from collegium.common.machine.api.tokens import Scope
 from collegium.common.system.api_settings import build_api_command
 from collegium.common.web.connections import MAX_HANDSHAKES
 from deploy.consortium.deployed.ports import reserve_port

@@ -16,7 +16,7 @@ import collegium
 from collegium.cli.main import app
 from collegium.common.machine import encryption
 from collegium.common.machine.api.store import ApiStore
-from deploy.node.operations import Node
+from deploy.node.node import Node
 from deploy.node.setup import certify_local_hospital
 from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
 from tests.support.federation import shared_nvflare_imports
@@ -27,7 +27,7 @@ from tier_global.flower.supernode.supervisor import needs_restart, single_instan
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import open_node_database
 from tier_global.rounds.stages import Stage
-from tier_local.hospital.operations import Hospital
+from tier_local.hospital.hospital import Hospital
 from tier_local.nvflare.provisioning import provision
 from tier_local.nvflare.provisioning.invites import create_invite
 from tier_local.nvflare.provisioning.kit import Kit

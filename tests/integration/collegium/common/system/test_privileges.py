@@ -50,8 +50,8 @@ from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, build_settings
-from tier_global.cli import start
-from tier_global.cli.common import NodePart
+from tier_global.daemon import start
+from tier_global.daemon.start import NodePart
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 from tier_local.cli import jobs as inner_cli
@@ -377,7 +377,7 @@ def test_root_does_not_send_a_secret_file_as_a_token(
 
 def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> None:
     theirs = str(link(root_folder / "users/link", root_folder / "secret"))
-    job = ["node", "policy", "--network", os.devnull, "--out", theirs]
+    job = ["node", "validate", "--adapter", os.devnull, "--out", theirs]
     for command in (
         ["hub", "restore", theirs],
         ["hub", "stop", "--config", theirs],
@@ -439,9 +439,9 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
     assert set(exempt("", get_command(app))) == {
         " profile",  # checked by `apply_profile`
         "hub config",  # checked by `HubMaintenance`
-        *(f"node {name}" for name in ("config", "folder", "spec", "new_key_file", "kit")),
+        *(f"node {name}" for name in ("config", "folder", "spec", "server_kit")),
         *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "path")),
-        *("hospital file", "hospital old_state", "hub scratch"),
+        *("hospital old_state", "hub scratch"),
     }
 
 

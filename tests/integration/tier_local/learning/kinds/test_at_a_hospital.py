@@ -36,7 +36,7 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     site.join(table, "stays")
     site.join(series, "glucose")
     assert site.hospital.read_policy().digest == digest
-    listed = {each["name"]: (each["patients"], each["tasks"]) for each in site.run("datasets")["datasets"]}
+    listed = {each["name"]: (each["patients"], each["tasks"]) for each in site.run("dataset")["items"]}
     assert listed == {"glucose": (60, [series.spec.digest]), "stays": (200, [table.spec.digest])}
     assert 140 < decode_success(site.request(table, "train")).records < 175
     assert decode_success(site.request(table, "evaluate")).sums[PARENT].pooled_records >= 10
@@ -46,7 +46,7 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     assert site.hospital.withdraw([], [], [], patients, dry_run=False).records == 20
     assert [count(site, task).records for task in (table, series)] == [190, 50]
 
-    site.run("datasets", "--delete", "stays", "--revoke-tasks")
+    site.run("dataset", "--delete", "stays", "--revoke-tasks")
     assert is_failure(site.request(table, "train"))
     assert count(site, series).records == 50
 

@@ -146,7 +146,7 @@ def test_a_hospital_recalibrates_on_a_file_but_not_on_its_test_part(
     draws = np.random.RandomState(0).rand(len(rows)) < true
     rows = [row | {"label": "yes" if is_ill else "no"} for row, is_ill in zip(rows, draws, strict=True)]
     heldout, test = (write_rows(tmp_path / f"{part}.jsonl", rows) for part in ("heldout", "test"))
-    result = kind_tasks.run("hospital", "recalibrate", run.folder, heldout)
+    result = kind_tasks.run("hospital", "model", "--run", run.folder, "--recalibrate", heldout)
     assert predict(run, rows[::20]) == pytest.approx(true[::20], abs=0.06)
     assert json.loads(run.recalibrate(rows).model_dump_json()) == result["calibration"]
     for unfit in (test, make_table(100, prevalence=0.04)):

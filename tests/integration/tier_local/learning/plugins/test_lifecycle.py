@@ -33,8 +33,8 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     policy_digest = site.hospital.read_policy().digest
     site.run("waive", "default", "--yes")
     site.approve(task.spec)
-    site.run("plugin", "approve", wheel, exit_code=3)
-    site.run("plugin", "approve", wheel, "--digest", "11" * 32, exit_code=3)
+    site.run("plugin", "--approve", digest, "--wheel", wheel, exit_code=3)
+    site.run("plugin", "--approve", "11" * 32, "--wheel", wheel, "--yes", exit_code=3)
     assert not (site.home / "models").exists()
     installed = install_plugin(Path(wheel).read_bytes(), site.home / "models")
     for work in ("train", "evaluate", "statistics"):
@@ -43,14 +43,14 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
         site.hospital.check_dataset(task.spec, task.rows, (), print, register=None)
     assert str(installed.code_folder) not in sys.path
 
-    site.run("plugin", "approve", wheel, "--digest", digest)
+    site.run("plugin", "--approve", digest, "--wheel", wheel, "--yes")
     assert site.hospital.read_policy().digest == policy_digest
     site.join(task)
     assert decode_success(site.request(task, "train")).adapter
     (installed.code_folder / "stay_risk" / "extra.py").touch()
     assert is_failure(site.request(task, "evaluate"))
-    assert site.run("plugin", "list")["plugins"][0]["problem"]
-    assert not site.run("plugin", "approve", wheel, "--digest", digest)["problem"]
+    assert site.run("plugin")["items"][0]["problem"]
+    assert not site.run("plugin", "--approve", digest, "--wheel", wheel, "--yes")["problem"]
 
     # With only the label offsets left, the Brier score is near 0.5, and the cross-entropy would be 0.69.
     manifest = task.spec.manifest
@@ -58,7 +58,7 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     sums = decode_success(site.request(task, "evaluate")).sums["parent"].to_stratum_sums(2)
     assert sums.loss_nats(1) == pytest.approx(0.5, abs=0.01)
 
-    site.run("plugin", "revoke", digest)
+    site.run("plugin", "--revoke", digest)
     assert decode_refusal_rule(site.request(task, "train")) is Rule.PLUGINS
     assert not installed.folder.exists()
 

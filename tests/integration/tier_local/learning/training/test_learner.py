@@ -103,7 +103,7 @@ def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
 def test_missing_model_error_names_the_download_command(cache: Path) -> None:
     wanted = BaseModelSpec(source=SOURCE, digest="0x" + "00" * 32)
     with pytest.raises(
-        InvalidInputError, match="collegium hospital model add folder:random-llama --path FOLDER"
+        InvalidInputError, match="collegium hospital fetch-model --source folder:random-llama --folder FOLDER"
     ):
         model_cache.find(wanted, cache)
 
@@ -112,7 +112,7 @@ def test_site_with_a_read_only_cache_says_how_to_get_a_package(tmp_path: Path) -
     # Nobody can take this lock, not even root.
     (tmp_path / ".lock").mkdir()
     wanted = BaseModelSpec(source=PackageSource(kind="package", name="numpy"), digest="0x" + "00" * 32)
-    with pytest.raises(InvalidInputError, match="collegium hospital model add package:numpy"):
+    with pytest.raises(InvalidInputError, match="collegium hospital fetch-model --source package:numpy"):
         model_cache.find(wanted, tmp_path)
 
 

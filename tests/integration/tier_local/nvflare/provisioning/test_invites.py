@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from collegium.common.cli.output import CommandError
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.node import cli as node_cli
-from deploy.node.operations import Node, serve_invites
+from deploy.node.node import Node, serve_invites
 from tests.support.federation import provision_locally, shared_nvflare_imports
 from tests.support.flower_rig import until
 from tests.support.local_world import COMMAND
@@ -81,7 +81,7 @@ def signing(node: Path) -> Iterator[None]:
 
 
 def invite(node: Path, name: str, out: Path) -> Path:
-    assert "file" in run(node_cli.app, "hospital", "invite", name, "--out", out, "--config", node)
+    assert "file" in run(node_cli.app, "invite", name, "--out", out, "--config", node)
     return out
 
 
@@ -202,7 +202,7 @@ def test_invite_with_another_ca_does_not_trust_the_server(node: Path, tmp_path: 
 
 def test_bad_names_and_files_are_refused(node: Path, tmp_path: Path) -> None:
     for name in ("localhost", "server", "../x", "one@aurora.example"):
-        refused = run(node_cli.app, "hospital", "invite", name, "--out", tmp_path / "none", "--config", node)
+        refused = run(node_cli.app, "invite", name, "--out", tmp_path / "none", "--config", node)
         assert refused["code"] == "bad_input"
     fields = json.loads(invite(node, "damaged", file := tmp_path / "invite").read_text())
     for change in ({"certificate": fields["ca_certificate"]}, {"key": fields["key"][:-40]}, {"format": "2"}):

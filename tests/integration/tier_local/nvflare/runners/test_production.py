@@ -232,7 +232,7 @@ def test_deployed_validation_sums_the_hospitals_test_records(
     (own := world.hospital(2) / TEST_FILE).write_bytes(test.read_bytes())
     options = ["--spec", world.spec_file, "--network", network, "--adapter", file, "--out", tmp_path]
     try:
-        subprocess.run([BIN / "collegium", "node", "validate-adapter", *options], check=True)
+        subprocess.run([BIN / "collegium", "node", "validate", *options], check=True)
     finally:
         own.unlink()
     found = Validation.model_validate_json((tmp_path / VALIDATION_FILE).read_bytes())

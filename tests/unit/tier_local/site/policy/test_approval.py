@@ -92,7 +92,7 @@ def approve(*arguments: object, typed: str = "") -> Result:
 def list_own_causes() -> dict[str, str | None]:
     return {
         row["spec_digest"]: next((each["cause"] for each in row["parts"][0]["waits"]), None)
-        for row in json.loads(run("tasks", "--json").stdout)["data"]["tasks"]
+        for row in json.loads(run("tasks", "--json").stdout)["data"]["items"]
     }
 
 
@@ -116,11 +116,11 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
     assert list_own_causes() == {SPEC.digest: None, reseeded.digest: "decision"}
 
     running = SitePolicy(hospital.site_file(), TransportDouble()).admit(build_request(SPEC))
-    assert run("revoke", SPEC.digest).exit_code == 0
+    assert run("refuse", SPEC.digest).exit_code == 0
     with pytest.raises(PolicyRefusalError) as caught:
         running.check()
     assert caught.value.rule is Rule.TASKS
-    assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
+    assert run("refuse", OTHER.digest).exit_code == ExitCode.BAD_INPUT
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ def test_an_offered_task_needs_no_file(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
     send(hospital, OTHER)
     assert json.loads(approve("--json", typed="yes\n").stdout)["error"]["code"] == "several_offers"
-    assert approve("--spec", SPEC.digest, "--yes").exit_code == 0
+    assert approve(SPEC.digest, "--yes").exit_code == 0
     assert list_own_causes() == {SPEC.digest: None, OTHER.digest: "decision"}
 
 
@@ -151,8 +151,8 @@ def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings
     send(hospital, SPEC)
     assert approve(SPEC.digest[2:], "--yes").exit_code == 0
     assert list_own_causes() == {SPEC.digest: None}
-    assert run("revoke", SPEC.digest[2:].upper()).exit_code == 0
-    assert list_own_causes() == {SPEC.digest: "decision"}
+    assert run("refuse", SPEC.digest[2:].upper()).exit_code == 0
+    assert read_policy(hospital.policy_file).refusals == (SPEC.digest,)
 
 
 @pytest.mark.parametrize(

@@ -25,12 +25,12 @@ from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Prop
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import NodeView
+from deploy.node.cli import app
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.world import Script, World, default_adapter
 from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
-from tier_global.cli.main import app
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.keys import create_key
@@ -213,7 +213,7 @@ class Operator:
         self.node = init(folder, world, deployment_file)["address"]
         world.admit(self.node, 1)
 
-    def run(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
+    def run(self, command: str, *more: str, typed: str = "yes\n") -> "tuple[int, str]":
         """Run a command and return its exit code and output."""
         set_settings(self.config, hub_url=self.url)
         result = run.invoke(
@@ -252,13 +252,13 @@ def test_node_leaves_all_tasks_but_not_during_a_round(operator: Operator) -> Non
     tasks = [world.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
     for task in tasks:
         assert operator.run("approve", "--task", str(task))[0] == 0
-    assert operator.run("leave")[0] == 0
+    assert operator.run("revoke", "--all")[0] == 0
     assert not any(operator.node in chain.task(task).approved for task in tasks)
 
     seated = chain.round(tasks[0], world.open_round(tasks[0])).proposers[0]
     set_settings(operator.config, address=seated)
     write_private(operator.folder / "node.key", world.nodes[seated].key)
-    code, output = operator.run("leave")
+    code, output = operator.run("revoke", "--all")
     assert (code, "revoke --task" in output) == (3, True), output
     assert all(seated in chain.task(task).approved for task in tasks)
 
@@ -311,7 +311,7 @@ def test_message_dropped_by_the_hub_is_not_reported_as_success(
     monkeypatch.setattr("tier_global.daemon.membership.CONFIRMATION_TIMEOUT_S", 0.0, raising=False)
 
     for command in (
-        ("rotate", "--new-key-file", str(operator.folder / "new.key")),
+        ("rotate",),
         ("revoke", "--task", task),
     ):
         code, output = operator.run(*command)
@@ -330,7 +330,7 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
     paid = ("--payer-key-file", tmp_path / "payer")
 
     def say(code: int, *fragment: object) -> str:
-        result = run.invoke(app, [*map(str, fragment), "--config", str(operator.config)], input="y\n")
+        result = run.invoke(app, [*map(str, fragment), "--config", str(operator.config)], input="yes\n")
         assert result.exit_code == code, result.output
         return result.output
 
@@ -341,8 +341,11 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
     assert operator.node in chain.task(task).approved
     say(0, "revoke", "--task", task, *paid)
     assert operator.node not in chain.task(task).approved
-    say(0, "rotate", "--new-key-file", tmp_path / "new.key", *paid)
-    assert operator.facts().signer == Account.from_key((tmp_path / "new.key").read_text().strip()).address
+    say(0, "rotate", *paid)
+    assert (
+        operator.facts().signer
+        == Account.from_key(NodeConfig.load(operator.config).key_file.read_text().strip()).address
+    )
 
 
 def test_dismissed_owner_transfers_its_group_without_the_hub(
@@ -353,25 +356,25 @@ def test_dismissed_owner_transfers_its_group_without_the_hub(
     write_private(tmp_path / "payer", RICH_KEYS[0])
 
     def group(code: int, *fragment: str) -> Any:
-        paid = () if fragment == ("show",) else ("--payer-key-file", str(tmp_path / "payer"))
+        paid = () if not fragment else ("--payer-key-file", str(tmp_path / "payer"))
         config = ("--config", str(tmp_path / "node" / "node.toml"))
         result = run.invoke(app, ["group", *fragment, *paid, *config, "--json"])
         assert result.exit_code == code, result.output
         return json.loads(result.stdout).get("data")
 
-    group(3, "show")
+    group(3)
     world.admit(owner, 77)
-    group(3, "set-payee", "--payee", "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAee")  # a wrong checksum
-    assert group(0, "set-payee", "--payee", payee)["payee"] == payee
+    group(3, "--payee", "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAee")  # a wrong checksum
+    assert group(0, "--payee", payee)["payee"] == payee
     world.execute_action(Dismiss(node=owner))
-    assert group(0, "show") == {"group": 77, "owner": owner, "payee": payee, "is_pay_held": True}
+    assert group(0) == {"group": 77, "owner": owner, "payee": payee, "is_pay_held": True}
 
-    group(3, "transfer", "--to", successor)
-    group(0, "consent", "--node", successor)
+    group(3, "--transfer", successor)
+    group(0, "--consent", successor)
     world.admit(successor, 77)
-    after = group(0, "transfer", "--to", successor)
+    after = group(0, "--transfer", successor)
     assert after == {"group": 77, "owner": successor, "payee": successor, "is_pay_held": False}
-    group(3, "set-payee", "--payee", payee)
+    group(3, "--payee", payee)
 
 
 def test_terms_are_shown_and_nothing_is_signed_without_confirmation(operator: Operator) -> None:
@@ -379,7 +382,7 @@ def test_terms_are_shown_and_nothing_is_signed_without_confirmation(operator: Op
 
     code, output = operator.run("approve", "--task", str(task), typed="")
 
-    assert (code, "nothing was signed" in output) == (3, True), output
+    assert (code, "--yes" in output) == (3, True), output
     sister = next(iter(world.nodes))
     for fragment in (
         "for 7 rounds",
@@ -404,27 +407,26 @@ def test_a_gate_that_is_not_the_treasury_is_refused(
 
 
 def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> None:
-    new_key_file = operator.folder / "new.key"
-    code, output = operator.run("rotate", "--new-key-file", str(new_key_file))
+    code, output = operator.run("rotate")
     assert code == 0, output
+    new_key_file = NodeConfig.load(operator.config).key_file
     assert stat.S_IMODE(new_key_file.stat().st_mode) == 0o600
     new_signer = Account.from_key(new_key_file.read_text().strip()).address
     assert operator.facts().signer == new_signer
     assert new_key_file.read_text().strip() not in output
 
-    # The old key can no longer sign. The new one can, and the account's own key can still rotate.
+    # The new key signs, and the old one cannot. The account's own key can still rotate.
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    assert operator.run("approve", "--task", task)[0] == 0
+    set_settings(operator.config, key_file="node.key")
     code, output = operator.run("approve", "--task", task)
     assert (code, "node's signing key" in output) == (3, True), output
-    old_key_file = operator.folder / "node.key"
     set_settings(operator.config, key_file=str(new_key_file))
-    assert operator.run("approve", "--task", task)[0] == 0
-    code, output = operator.run("rotate", "--new-key-file", str(old_key_file))
+    own_key_file = (operator.folder / "node.key").rename(operator.folder.with_name("own.key"))
+    code, output = operator.run("rotate")
     assert (code, "--owner-key-file" in output) == (3, True), output
-    code, output = operator.run(
-        "rotate", "--new-key-file", str(new_key_file), "--owner-key-file", str(old_key_file)
-    )
-    assert (code, "already" in output) == (3, True), output
+    assert operator.run("rotate", "--owner-key-file", str(own_key_file))[0] == 0
+    assert operator.facts().signer != new_signer
 
 
 def test_a_wrong_token_is_refused(
@@ -590,8 +592,8 @@ def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
 
 @contextmanager
 def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run `collegium node signer` and wait until it responds."""
-    command = [sys.executable, "-c", "from tier_global.cli.main import app; app()", "signer"]
+    """Run the signer and wait until it responds."""
+    command = [sys.executable, "-m", "tier_global.daemon", "signer"]
     process = subprocess.Popen([*command, "--config", str(config)], stdin=subprocess.DEVNULL)
     try:
         until(lambda: process.poll() is not None or is_responsive(path), 30.0, "the signer")

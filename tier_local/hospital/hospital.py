@@ -1,17 +1,16 @@
-"""The operations on a hospital's site that the CLI and the REST API share. None returns a record."""
+"""A hospital's installation, on which its operations act. No method returns a record."""
 
 import json
-import shutil
 import tempfile
 import time
 import weakref
 import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, replace
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
@@ -21,6 +20,8 @@ from collegium.common.http.proxies import adopt_service_proxy, apply_proxy_setti
 from collegium.common.machine.errors import ConflictError, NotFoundError
 from collegium.common.system.checks import Check
 from collegium.common.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
+from collegium.common.system.privileges import become_owner
+from collegium.common.system.settings_file import find_settings
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import digest_chunks, sha256_digest
@@ -53,13 +54,14 @@ from tier_local.learning.data.records import (
     is_plain_patient_id,
 )
 from tier_local.learning.data.rejected import REJECTED_FILE
+from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.results import COMPARISON_FILE, Evaluation
 from tier_local.learning.plugins import store as plugins
 from tier_local.nvflare.provisioning import hospital as provisioning
 from tier_local.nvflare.provisioning.connection import CONNECTION_FILE, ConnectionState
 from tier_local.nvflare.provisioning.kit import Kit
 from tier_local.nvflare.runners.participant import get_running_pid, has_changed_since_start
-from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
 from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.final_models import iter_final_model
@@ -97,7 +99,6 @@ if TYPE_CHECKING:
 
 EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
-_STAGING_FOLDER = "staging"
 _PROVENANCE_FOLDER = "dataset-checks"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -217,6 +218,21 @@ class Hospital:
         """Read `hospital.toml`."""
         return cls(file, provisioning.HospitalSettings.read(file))
 
+    @classmethod
+    def open(cls, config: Path | None) -> Self:
+        """Find the settings for a command, switch from root to the site's user for good, and read them."""
+        become_owner(file := find_settings("hospital", config))
+        return cls.load(file)
+
+    @property
+    def restart_hint(self) -> str:
+        """A sentence to append to the news of a changed policy, if the running site cannot see the change."""
+        if has_dedicated_folder(self.settings.site_file()):
+            return ""
+        return (
+            " The policy shares its folder with other files, so restart the site. Until then it refuses work."
+        )
+
     def read_status(self) -> HospitalStatus:
         """Collect the site's state from local files, without connecting to anything."""
         settings = self.settings
@@ -311,6 +327,11 @@ class Hospital:
             return spec
         raise NotFoundError(f"the network has offered no task with the digest {digest}")
 
+    def find_approved(self, digest: str) -> TaskSpec:
+        """Return the spec of an approved task."""
+        self.require_approved(spec := self.find_offer(digest))
+        return spec
+
     def list_tasks(self) -> list[HospitalTask]:
         """Return the offered tasks, newest first, then the other approved ones. Connects to nothing."""
         view, specs = self._read_task_view(), {spec.digest: spec for spec in self.list_offers()}
@@ -402,10 +423,6 @@ class Hospital:
             raise ConflictError(message, "other_dataset")
         return grant.dataset
 
-    def has_records(self, spec: TaskSpec) -> bool:
-        """Return whether an approved task's data set has records."""
-        return self.choose_dataset(spec, None) in self.settings.find_datasets()
-
     def find_dataset_task(self, name: str) -> TaskSpec:
         """Return a data set's only approved task, or else the one that its records were registered for."""
         digests = (dataset := self.get_protection(name)).list_tasks(self.read_policy())
@@ -491,11 +508,6 @@ class Hospital:
         self.require_approvable(spec, grant, is_own_start)
         approval.approve_task(self.settings.policy_file, spec.digest, grant)
         approval.store_offered_task(self.settings.state_folder, spec, approved=None)
-
-    def revoke_task(self, digest: str) -> None:
-        """Revoke a task's approval, and delete its checkpoints. Its work stops, even within a round."""
-        approval.revoke_task(self.settings.policy_file, digest)
-        delete_checkpoints(self.settings.state_folder, digest)
 
     def refuse_task(self, digest: str) -> None:
         """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
@@ -644,20 +656,16 @@ class Hospital:
 
     def recalibrate_model(
         self, digest: str, adapter: str, file: Path, mapping: SiteMapping, progress: Callable[[str], None]
-    ) -> Mapping[str, Any]:
+    ) -> Calibration | None:
         """Fit the risks of one of the hospital's own models to a file with outcomes, for later exports."""
         from tier_local.learning.run import Run
 
         run = Run.load(self.find_results(digest), self.settings.model_cache)
         self._require_plugin(run.spec)
         progress(f"recalibrating {adapter}")
-        try:
-            fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
-        except PluginError:
-            # Its message may quote a record, and any role can read a job's error.
-            raise PluginError("the plugin failed; `collegium hospital recalibrate` shows why") from None
+        fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
         (run.folder / EXPORT_FILE).unlink(missing_ok=True)
-        return {"calibration": fitted}
+        return fitted
 
     def export_model(
         self, digest: str, adapter: str, progress: Callable[[str], None], *, merged: bool
@@ -688,20 +696,6 @@ class Hospital:
         apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
         progress(f"fetching {spec.base_model.source} …")
         return provisioning.fetch_base_model(self.settings, spec.base_model, copy)
-
-    @contextmanager
-    def stage_file(self, source: BinaryIO, name: str) -> Iterator[Path]:
-        """Yield a private copy of a file that the site's user cannot open by its path, and then delete it."""
-        (folder := self.file.with_name(_STAGING_FOLDER)).mkdir(mode=0o700, exist_ok=True)
-        with locked_folder(folder):
-            try:
-                with (folder / name).open("wb") as copy:
-                    shutil.copyfileobj(source, copy)
-                yield folder / name
-            finally:
-                # Includes what a killed command has left.
-                for file in folder.iterdir():
-                    file.unlink()
 
     def require_own_data_folder(self) -> None:
         """Raise unless the records are in the site's folder. Any other folder belongs to the hospital."""

@@ -1,12 +1,7 @@
-"""The operations on a network's node behind its REST API and ``collegium node hospital``.
+"""A network's node, as its operations see it: its processes, its hospitals and its tasks."""
 
-Signing, checks and downloads are those of the node's other commands, in ``tier_global.cli``.
-"""
-
-import os
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -19,43 +14,32 @@ from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.commands import validate_input
 from collegium.common.machine.errors import ConflictError, NotFoundError, translate_errors
-from collegium.common.system.checks import all_pass, format_checks
-from collegium.common.system.files import locked_folder, sync_folder
 from collegium.common.system.settings_file import update_setting
 from collegium.common.system.setup import lock_setup_folder
 from contracts.api.lifecycle import TaskStatus, Wait
 from contracts.api.statistics import DatasetStatistics
-from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
-from contracts.digests import is_digest
-from contracts.protocol.messages import Approval, Revocation
 from contracts.protocol.views import EndReason
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.validation.results import Validation
-from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address, require_ca_folder
-from tier_global.daemon.doctor import run_node_checks
+from deploy.node.setup import get_members_folder, read_server_address, require_ca_folder
 from tier_global.daemon.membership import Member
 from tier_global.daemon.validation import report_validation
 from tier_global.errors import InnerJobError
 from tier_global.flower.supernode.supervisor import is_running, needs_restart
-from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import (
-    build_inner_process,
     connect_chain,
     load_inner_backend,
-    load_signing_key,
 )
 from tier_global.node.hub_link import (
     connect_hub,
-    download_model,
     open_operator_client,
     request_token,
-    verify_model,
 )
 from tier_global.node.lifecycle import TaskList, describe_task
-from tier_global.node.withdrawal import report_withdrawal
+from tier_global.node.settings import open_settings
 from tier_local.common.network import Network
 from tier_local.nvflare.provisioning import invites, provision
 from tier_local.nvflare.provisioning.connection import (
@@ -63,14 +47,13 @@ from tier_local.nvflare.provisioning.connection import (
     ConnectionFailedError,
     connect_to_server,
 )
-from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, Kit
+from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, Kit, hash_certificate, read_certificate
 from tier_local.nvflare.provisioning.kit_checks import probe_server
 from tier_local.nvflare.provisioning.members import edit_members, read_members
 from tier_local.nvflare.provisioning.provision import check_site_name
 from tier_local.nvflare.runners.network_status import find_earliest_expiry
 from tier_local.runners.commands import collect_statistics
 
-_NEXT_KEY_FILE = "next.key"
 _INVITE_POLL_S = 2.0
 _MAX_LIST_AGE_S = 60
 
@@ -100,6 +83,7 @@ class NodeOverview(BaseModel):
     needs_restart: bool
     hospitals: list[HospitalSummary]
     certificate_expires_unix_s: int | None
+    ca_fingerprint: str | None
 
 
 class NodeTask(TaskStatus):
@@ -131,11 +115,16 @@ class Node:
         """Read `node.toml`."""
         return cls(NodeConfig.load(file))
 
+    @classmethod
+    def open(cls, file: Path) -> Self:
+        """For a command: switch from root to the node's user for good, and use the settings' proxy and CA."""
+        return cls(open_settings(file))
+
     def read_overview(self) -> NodeOverview:
         """Ask the network's server which hospitals are connected. Contacts neither hub nor chain."""
         network = Network.read(self.config.file)
         problems: list[NodeProblem] = [] if is_running(self.config) else ["not_running"]
-        certificate = greeting = expires_unix_s = None
+        certificate = greeting = expires_unix_s = ca_fingerprint = None
         keys: dict[str, str] = {}
         # Simulated hospitals run in the node's own processes.
         versions: dict[str, str | None] = {site.name: collegium.__version__ for site in network.sites}
@@ -147,6 +136,7 @@ class Node:
                 problems.append("server_unreachable")
             versions = greeting.sites if greeting else {}
             expires_unix_s = find_earliest_expiry(kit, certificate)
+            ca_fingerprint = hash_certificate(read_certificate(kit.root_certificate_file))
         invited = self.list_open_invites()
         hospitals = [
             HospitalSummary(
@@ -171,6 +161,7 @@ class Node:
             needs_restart=needs_restart(self.config),
             hospitals=hospitals,
             certificate_expires_unix_s=expires_unix_s,
+            ca_fingerprint=ca_fingerprint,
         )
 
     def put_hospital(self, name: str, changes: Mapping[str, object]) -> None:
@@ -295,35 +286,10 @@ class Node:
     def review_task(self, task: int) -> NodeTask:
         """Describe a task that the node can approve."""
         summary = self.read_task(task)
-        review = self._open_member().review_task(task, None)
+        review = Member(self.config, connect_hub(self.config)).review_task(task, None)
         return summary.model_copy(
             update={"name": review.name, "description": tuple(review.describe().splitlines())}
         )
-
-    def approve_task(
-        self, task: int, progress: Callable[[str], None], *, now: bool = False
-    ) -> Approval | None:
-        """Have the running node sign a task's approval when its hospitals are ready.
-
-        With `now`, or if the node has signed before, check the hospitals, and sign and return the approval.
-        """
-        member, decisions = self._open_member(), Decisions(self.config.file)
-        review = member.review_task(task, None)
-        if not now and member.address not in member.chain.task(task).approved:
-            decisions.write(task, "approved", review.terms.digest)
-            return None
-        progress("checking whether the hospitals can run the task")
-        if not all_pass(checks := run_node_checks(self.config, review.spec, rounds=review.terms.rounds)):
-            failures = format_checks(check for check in checks if check.state == "failed")
-            raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
-        policy = build_inner_process(self.config).network_policy()
-        with decisions.suspend(task):
-            return member.approve(review, policy)
-
-    def revoke_task(self, task: int, progress: Callable[[str], None]) -> Revocation:
-        """Revoke the node's approval of a task, and wait until that is on chain."""
-        progress("waiting for the revocation to appear on chain")
-        return self._open_member().revoke(task)
 
     def refuse_task(self, task: int | str) -> None:
         """Refuse an unsigned task, or a template by its digest. The hospitals and the hub learn that."""
@@ -336,27 +302,10 @@ class Node:
             raise ConflictError(f"the node has approved task {task}: revoke the approval first", "approved")
         Decisions(self.config.file).write(task, "refused")
 
-    def fetch_model(self, task: int, folder: Path, progress: Callable[[str], None]) -> dict[str, object]:
-        """Download a task's spec and latest final adapter, verified against the digests on chain."""
-        state = connect_chain(self.config).task(task)
-        hub = connect_hub(self.config)
-        progress("comparing the rounds' aggregates with the chain")
-        verify_model(self.config, hub, task, state)
-        progress(f"downloading the adapter {state.parent_digest}")
-        download_model(hub, task, state, folder)
-        return {"digest": state.parent_digest, "rounds_played": state.rounds_played, "is_over": state.is_over}
-
-    def report_withdrawal(self, notice: WithdrawalNotice, task: int | None) -> WithdrawalResponse:
-        """Pass a hospital's notice on to the hub. `task` is needed only if several tasks share the spec."""
-        task_name = str(task or notice.task_digest)
-        return report_withdrawal(self.config, task_name, notice.parent_digest, notice.records)
-
     def report_statistics(
         self, template: str, progress: Callable[[str], None], *, share: bool = True
     ) -> DatasetStatistics:
         """Count the hospitals' records for a task template, and with `share` send the hub the sum."""
-        if not is_digest(template):
-            raise bad_input(f"{template!r} is not a digest: 0x and 64 hex digits are needed")
         with open_operator_client(self.config) as hub:
             spec = TaskSpec.parse(hub.template_spec(template))
         if spec.digest != template:
@@ -390,33 +339,6 @@ class Node:
         except InnerJobError as error:
             raise ConflictError(error.detail, "not_validated") from error
         return Validation.combine({Network.read(self.config.file).name: report})
-
-    def rotate_key(self, progress: Callable[[str], None]) -> dict[str, str]:
-        """Create a signing key, register it on chain, and set `key_file`. Resumes an interrupted rotation."""
-        config, home = self.config, self.config.file.parent
-        owner = read_key(home / KEY_FILE) if (home / KEY_FILE).exists() else load_signing_key(config)
-        if owner.address != config.address or config.wallet is not None:
-            raise ConflictError(
-                "the node uses a wallet, or its account's key is not on this machine: "
-                "use `collegium node rotate`",
-                "wrong_key",
-            )
-        pending = home / _NEXT_KEY_FILE
-        signer = (read_key(pending) if pending.exists() else create_key(pending)).address
-        file = home / f"signer-{signer}.key"
-        with suppress(FileExistsError):
-            os.link(pending, file)
-        sync_folder(home)
-        if connect_chain(self.config).node(config.address).signer != signer:
-            progress("waiting for the new key to appear on chain")
-            self._open_member().rotate(signer, owner)
-        with locked_folder(home):
-            update_setting(config.file, "key_file", file.name)
-        pending.unlink()
-        return {"signer": signer, "key_file": str(file)}
-
-    def _open_member(self) -> Member:
-        return Member(self.config, connect_hub(self.config))
 
     def _find_outage(self, found: TaskList, default_unix_s: int = 0) -> Wait | None:
         """Return the wait for this node if it has stopped updating its list of tasks."""

@@ -6,8 +6,10 @@ import sys
 import threading
 import time
 from collections.abc import Collection
+from enum import StrEnum
 from functools import cache
 from pathlib import Path
+from typing import NoReturn
 
 from collegium.common.http.proxies import record_service_proxy
 from collegium.common.machine.services import mark_as_service
@@ -16,7 +18,6 @@ from collegium.common.system.forking import keep_fork_server
 from collegium.common.system.privileges import Account, UnsafePathError, require_delegated
 from collegium.common.system.processes import die_with_parent
 from collegium.common.system.settings_file import CONFIG_VARIABLE, find_settings
-from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
 from tier_global.flower.key import read_public_flower_key
 from tier_global.flower.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
@@ -28,6 +29,7 @@ from tier_global.flower.supernode.supervisor import (
 )
 from tier_global.flower.version import require_supported_flower
 from tier_global.keys import read_key
+from tier_global.logs import configure_logging
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import connect_chain, open_node_database, read_deployment
 from tier_global.node.round_folder import delete_settled_rounds
@@ -36,6 +38,20 @@ from tier_global.node.settings import open_settings, settings_as_owner
 _SERVER = "the network's server"
 _SERVER_COMMAND = (sys.executable, "-P", "-m", "tier_local", "serve")
 _CLEAN_UP_EVERY_S = 3600.0
+
+
+class NodePart(StrEnum):
+    """A service that `collegium node start` can run."""
+
+    SIGNER = "signer"
+    SUPERNODE = "supernode"
+    SERVER = "server"
+    API = "api"
+
+
+def run_server(kit: Path) -> NoReturn:
+    """Replace this process with the network's server, whose user cannot read the node's settings."""
+    os.execv(sys.executable, [*_SERVER_COMMAND, "--kit", str(kit)])
 
 
 def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
@@ -55,6 +71,7 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
         SetupError: The settings or a file that they name are invalid, the node is already running, its port
             is in use, sandboxing is unavailable, or the Flower version is unsupported.
     """
+    configure_logging()
     with settings_as_owner(config_file) as (config, user):
         server_kit = config.server_kit if NodePart.SERVER in parts else None
     # Not config.file: its symlinks are resolved, so the node's user could point it at any path.
@@ -129,7 +146,7 @@ def _clean_up_forever(config: NodeConfig) -> None:
 
 def _node_command(command: str, file: Path) -> list[str]:
     options = ("--config", str(file), "--parent", str(os.getpid()))
-    return [sys.executable, "-P", "-m", "tier_global.cli", command, *options]
+    return [sys.executable, "-P", "-m", "tier_global.daemon", command, *options]
 
 
 def _require_kit(folder: Path, chosen_by: Account | None) -> None:

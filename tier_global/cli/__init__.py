@@ -1,1 +1,0 @@
-"""`collegium node`: the commands of a node's operator."""

@@ -1,0 +1,289 @@
+"""A hospital's decisions about tasks, and about the plugins that they bring."""
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Annotated
+
+from pydantic import Field
+
+from collegium.common.cli.output import CommandError, bad_input, print_status
+from collegium.common.machine.api.tokens import Scope
+from collegium.common.machine.operations.commands import Yes, confirm
+from collegium.common.machine.operations.declaration import (
+    Caller,
+    Deferred,
+    IncomingFile,
+    InUrl,
+    Operation,
+    Upload,
+)
+from contracts.api.base import ListPage
+from contracts.digests import Digest
+from contracts.job import GrantedUse
+from contracts.protocol.terms import MAX_ROUNDS
+from contracts.task import TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
+from tier_local.common.files import mmap_file
+from tier_local.hospital.hospital import Hospital, OfferReview, PluginSummary
+from tier_local.hospital.operations import datasets, models
+from tier_local.hospital.operations.inputs import SpecFile, TaskDigest, pin_task
+from tier_local.hospital.tasks import HospitalTask
+from tier_local.learning.plugins.review import PluginReview, review_plugin
+from tier_local.learning.plugins.store import parse_wheel, read_wheel
+from tier_local.site import weights
+from tier_local.site.offers import get_plugin_file
+from tier_local.site.policy.approval import MAX_DAYS
+from tier_local.site.policy.schema import DatasetName, Grant, OutsideWeights
+
+PluginDigest = Annotated[Digest, InUrl("The digest of the plugin's wheel.")]
+
+
+@dataclass(frozen=True)
+class GrantChoices:
+    """What an approval grants."""
+
+    dataset: Annotated[
+        DatasetName | None,
+        InUrl("The data set, new or existing, that the task gets; `default` is the data folder."),
+    ] = None
+    use: Annotated[
+        list[GrantedUse] | None,
+        InUrl(
+            "train, evaluate or statistics. Repeatable. `statistics` includes validation. "
+            "Default: all; for a feasibility request, statistics."
+        ),
+    ] = None
+    rounds: Annotated[
+        int | None,
+        Field(ge=1, le=MAX_ROUNDS),
+        InUrl("The rounds in the task's terms. Default: as in its spec, or else 5."),
+    ] = None
+    days: Annotated[
+        int | None, Field(ge=1, le=MAX_DAYS), InUrl("Days until the approval expires. Default: 90.")
+    ] = None
+    accept_weights: Annotated[
+        list[OutsideWeights] | None,
+        InUrl("base-model or initial-adapter: trust these weights of the author. Repeatable."),
+    ] = None
+
+    def plan(self, hospital: Hospital, spec: TaskSpec) -> Grant:
+        """Return the grant, with the defaults for this task."""
+        if self.dataset is None:
+            raise bad_input("`dataset` is missing: name the data set that the task gets", "no_dataset")
+        return hospital.plan_grant(spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights)
+
+
+def _format_tasks(result: ListPage[HospitalTask]) -> str:
+    return "\n".join(each.describe() for each in result.items) or "No task was offered or approved."
+
+
+@Operation(route="GET /v1/tasks", command="tasks", scope=Scope.READ, for_reviewers=True, output=_format_tasks)
+def list_tasks(hospital: Hospital, caller: Caller) -> ListPage[HospitalTask]:
+    """List the offered and the approved tasks, newest first, with their state and for whom they wait."""
+    return caller.paging.by_position(hospital.list_tasks())
+
+
+@Operation(route="GET /v1/tasks/{digest}", command=None, scope=Scope.READ, for_reviewers=True)
+def review_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -> OfferReview:
+    """Describe what an offered task would do with the records, and its risks.
+
+    With the parameters of an approval, the description includes what that would grant.
+    """
+    spec = hospital.find_offer(digest)
+    if choices == GrantChoices():
+        return hospital.review_task(spec)
+    grant = choices.plan(hospital, spec)
+    conflict = hospital.find_conflict(spec, grant.dataset)
+    return hospital.review_task(spec, grant).model_copy(update={"conflict": conflict})
+
+
+def _confirm_approval(
+    hospital: Hospital,
+    choices: GrantChoices,
+    records: IncomingFile | None,
+    digest: Annotated[Digest | None, InUrl("The task's digest. Default: the one undecided task.")] = None,
+    spec: SpecFile = None,
+    yes: Yes = False,
+) -> dict[str, object]:
+    if yes and digest is None and spec is None:
+        raise bad_input("--yes needs DIGEST or --spec: otherwise the server would choose what you approve")
+    if records is not None:
+        if choices.dataset in hospital.settings.find_datasets():
+            # The site could start on the old records before the new ones replace them.
+            remedy = "omit --records, or replace them with `collegium hospital dataset`"
+            raise bad_input(f"{choices.dataset} has records: {remedy}", "dataset_exists")
+        hospital.require_own_data_folder()
+    spec = spec or hospital.find_offer(digest)
+    task, grant = pin_task(hospital, digest, spec), choices.plan(hospital, spec)
+    review = hospital.review_task(spec, grant)
+    warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
+    print_status("\n".join([*review.description, "", *warnings]))
+    if not yes:
+        # Only the approval recomputes the initial adapter, because the site remembers the result.
+        hospital.require_approvable(spec, grant, lambda *_: True)
+        print_status("Compare the digest and the rounds with those that the consortium's council signed.")
+        confirm(f"let {review.name} use the data set {grant.dataset} of {hospital.settings.name}")
+    return task | {"grant": grant}
+
+
+@Operation(
+    route="PUT /v1/tasks/{digest}/approval",
+    command="approve [DIGEST]",
+    scope=Scope.POLICY,
+    for_reviewers=True,
+    audit="approve task {digest}",
+    audit_result=lambda review: review.grant,
+    ask=_confirm_approval,
+    output="{result.name} is approved: {digest}.{hospital.restart_hint}",
+)
+def approve_task(
+    hospital: Hospital,
+    caller: Caller,
+    digest: TaskDigest,
+    choices: GrantChoices,
+    initial_adapter: Annotated[
+        IncomingFile | None, Upload("The task's adapter.safetensors, to compare it up to rounding.")
+    ] = None,
+    records: Annotated[
+        IncomingFile | None,
+        Upload(
+            "Also register this file as the new data set, and fetch an accepted base model.", is_local=True
+        ),
+    ] = None,
+    spec: TaskSpec | None = None,
+    grant: Grant | None = None,
+) -> OfferReview:
+    """Grant a task some uses of one data set, new or existing. `dataset` is required.
+
+    The command first shows what the task does with your records and what it risks. This replaces any earlier
+    approval. A task without differential privacy first needs a waiver. You must accept the weights of a base
+    model, and of an initial adapter that differs from the recomputed one.
+    """
+    spec = spec or hospital.find_offer(digest)
+    grant = grant or choices.plan(hospital, spec)
+    file = initial_adapter.save(spec.manifest.file_bytes) if initial_adapter else None
+    initial = spec.manifest.decode(mmap_file(file), digest=spec.initial_adapter_digest) if file else None
+    is_own_start = (
+        partial(weights.is_own_start, initial=initial)
+        if caller.is_local
+        else partial(weights.is_own_start_in_subprocess, initial_file=file)
+    )
+    if records is not None and "base-model" in grant.outside_weights:
+        hospital.require_approvable(spec, grant, is_own_start)
+        models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
+    hospital.approve_task(spec, grant, is_own_start)
+    if records is not None:
+        _register_first_records(hospital, caller, spec, grant.dataset, records)
+    return hospital.review_task(spec)
+
+
+def _register_first_records(
+    hospital: Hospital, caller: Caller, spec: TaskSpec, dataset: str, records: IncomingFile
+) -> None:
+    try:
+        report = datasets.upload_dataset.perform(
+            caller, hospital=hospital, digest=spec.digest, file=records, register=True, dataset=dataset
+        )
+    except CommandError as error:
+        message = (
+            f"{error}. The task is approved, but has no records: register them with "
+            f"`collegium hospital dataset FILE --register --dataset {dataset}`"
+        )
+        raise CommandError(message, code=error.code, exit_code=error.exit_code) from error
+    print_status(datasets.format_report(report))
+
+
+@Operation(
+    route="PUT /v1/tasks/{digest}/refusal",
+    command="refuse DIGEST",
+    scope=Scope.OPERATE,
+    for_reviewers=True,
+    audit="refuse task {digest}",
+    output="{digest} is refused.{hospital.restart_hint}",
+)
+def refuse_task(hospital: Hospital, digest: TaskDigest) -> None:
+    """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
+    hospital.refuse_task(digest)
+
+
+def _format_plugins(result: ListPage[PluginSummary]) -> str:
+    lines = ["  ".join(filter(None, [each.digest, each.name, each.problem])) for each in result.items]
+    return "\n".join(lines) or "No plugin is approved."
+
+
+@Operation(
+    route="GET /v1/plugins", command="plugin", scope=Scope.READ, for_reviewers=True, output=_format_plugins
+)
+def list_plugins(hospital: Hospital, caller: Caller) -> ListPage[PluginSummary]:
+    """List the approved plugins."""
+    return caller.paging.by_position(hospital.list_plugins())
+
+
+@Operation(route="POST /v1/plugin-reviews", command=None, scope=Scope.OPERATE)
+def inspect_plugin(wheel: Annotated[IncomingFile, Upload("The wheel.")]) -> PluginReview:
+    """List a wheel's digest, entry points, files and dependencies. It is neither kept nor run."""
+    return review_plugin(parse_wheel(read_wheel(wheel.save(MAX_PLUGIN_BYTES))))
+
+
+@Operation(route="GET /v1/plugins/{digest}", command=None, scope=Scope.READ, for_reviewers=True)
+def review_offered_plugin(hospital: Hospital, digest: PluginDigest) -> PluginReview:
+    """List the entry points, files and dependencies of a plugin that arrived with a task. It is not run."""
+    return review_plugin(parse_wheel(hospital.read_offered_plugin(digest)))
+
+
+@Operation(route="GET /v1/plugins/{digest}/file", command=None, scope=Scope.READ, for_reviewers=True)
+def download_offered_plugin(hospital: Hospital, digest: PluginDigest) -> bytes:
+    """Download the wheel of a plugin that arrived with a task, to read its source."""
+    return hospital.read_offered_plugin(digest)
+
+
+def _read_plugin(hospital: Hospital, digest: str, wheel: IncomingFile | None) -> bytes:
+    return read_wheel(wheel.save(MAX_PLUGIN_BYTES)) if wheel else hospital.read_offered_plugin(digest)
+
+
+def _confirm_plugin(
+    hospital: Hospital, digest: str, wheel: IncomingFile | None, yes: Yes = False
+) -> dict[str, object]:
+    print_status(str(review_plugin(parse_wheel(_read_plugin(hospital, digest, wheel)))))
+    if not yes:
+        file = "WHEEL" if wheel else get_plugin_file(hospital.settings.state_folder, digest)
+        print_status(f"To read its source: collegium plugin inspect {file} --out FOLDER")
+        confirm(f"let {digest} run at {hospital.settings.name}")
+    return {}
+
+
+def _format_approved_plugin(result: PluginSummary, hospital: Hospital) -> str:
+    problem = f", but {result.problem}" if result.problem else ""
+    return f"{result.name or result.digest} is approved and installed{problem}.{hospital.restart_hint}"
+
+
+@Operation(
+    route="PUT /v1/plugins/{digest}",
+    command="plugin --approve DIGEST",
+    scope=Scope.POLICY,
+    audit="approve plugin {digest}",
+    ask=_confirm_plugin,
+    output=_format_approved_plugin,
+)
+def approve_plugin(
+    hospital: Hospital,
+    digest: PluginDigest,
+    wheel: Annotated[
+        IncomingFile | None, Upload("Its wheel. Default: the one that came with a task.")
+    ] = None,
+) -> Deferred[PluginSummary]:
+    """Approve the plugin with this digest, and install it into an environment of its own."""
+    parse_wheel(data := _read_plugin(hospital, digest, wheel))
+    return Deferred(partial(hospital.approve_plugin, digest, data))
+
+
+@Operation(
+    route="DELETE /v1/plugins/{digest}",
+    command="plugin --revoke DIGEST",
+    scope=Scope.OPERATE,
+    audit="revoke plugin {digest}",
+    output="{digest} is no longer approved.{hospital.restart_hint}",
+)
+def revoke_plugin(hospital: Hospital, digest: PluginDigest) -> None:
+    """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
+    hospital.revoke_plugin(digest)
