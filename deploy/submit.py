@@ -1,4 +1,4 @@
-"""`collegium submit` and `collegium models add-template`: build a task here, and upload it to a hub.
+"""`collegium submit`: build a task here, and upload it to a hub.
 
 Only building needs the `hospital` extra, so a hub's machine can submit a folder that was built elsewhere.
 """
@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, print_status
-from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
+from orchestrator.cli.client import TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import read_json_object
-from orchestrator.cli.models import format_template
 from orchestrator.cli.server import ConfigOption
 from orchestrator.cli.waiting import Wait, action_result
 from tier_local.cli.common import CacheOption, translate_local_errors
@@ -24,19 +23,20 @@ if TYPE_CHECKING:
     from collegium.task_folder import BuiltTask
     from tier_local.learning.tasks.task import Task
 
-_TASK_HELP = "A draft, such as task.toml, or a folder that `submit --out` wrote."
-
-app, template_app = CommandGroup(translate_local_errors), CommandGroup(translate_local_errors)
+app = CommandGroup(translate_local_errors)
 
 
 @app.result_command("submit")
 def submit(
-    task: Annotated[Path, typer.Argument(help=_TASK_HELP)],
+    task: Annotated[Path, typer.Argument(help="A draft, such as task.toml, or a folder that --out wrote.")],
     out: Annotated[
         Path | None, typer.Option(help="Keep task.json, the terms and the initial adapter in this folder.")
     ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only build the task and estimate its cost. Needs no hub.")
+    ] = False,
+    template: Annotated[
+        bool, typer.Option("--template", help="Only store it as a template for tasks made in the dashboard.")
     ] = False,
     rounds: Annotated[int | None, typer.Option(min=1, help="Replace the task's number of rounds.")] = None,
     term: Annotated[
@@ -54,6 +54,8 @@ def submit(
     from contracts.protocol.terms import parse_term_assignments
     from contracts.task.draft import WAIVER_NOTICE
 
+    if template and (term or terms or name):
+        raise bad_input("a template has no terms or display name; set them in the dashboard", "bad_usage")
     hub = None if dry_run else open_hub(url, token_file, _config)
     changes = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     changes |= {"rounds": rounds} if rounds else {}
@@ -63,6 +65,10 @@ def submit(
         built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
         if not built.spec.has_noisy_updates:
             print_status(f"warning: {WAIVER_NOTICE}")
+        if hub is not None and template:
+            built.upload(hub)
+            stored = hub.put_task_template(built.spec.digest)
+            return CommandResult(stored.model_dump(mode="json"), f"added the template {built.spec.digest}")
         if hub is not None:
             print_status(built.terms.describe_fault_tolerance())
             return action_result(hub, built.submit(hub, name), wait_s)
@@ -85,36 +91,6 @@ def submit(
     return CommandResult(result, "\n".join(lines))
 
 
-@template_app.result_command("add-template")
-def add_template(
-    hub: Hub,
-    model: Annotated[str | None, typer.Argument(help="A language model, as for `collegium draft`.")] = None,
-    task: Annotated[Path | None, typer.Option("--draft", help=f"{_TASK_HELP} Replaces MODEL.")] = None,
-    rank: Annotated[int | None, typer.Option(min=1, help="LoRA rank. Default: 16.")] = None,
-    max_tokens: Annotated[
-        int | None, typer.Option(min=2, help="Maximum tokens per example. Default: 1024.")
-    ] = None,
-    model_cache: CacheOption = DEFAULT_CACHE,
-) -> CommandResult:
-    """Add a base model as a template for tasks drafted in the dashboard. Needs an admin token."""
-    with TemporaryDirectory() as scratch:
-        if task and not (model or rank or max_tokens):
-            built, _ = _read_or_build(task, model_cache, Path(scratch), {})
-        elif model and not task:
-            _require_hospital_extra()
-            from tier_local.learning.tasks.drafting import draft_template
-
-            draft = draft_template(model, model_cache).update(
-                adapter={"rank": rank}, data={"max_tokens": max_tokens} if max_tokens else {}
-            )
-            built = _build(draft, Path(scratch))
-        else:
-            raise bad_input("pass either MODEL, with --rank and --max-tokens, or --draft", "bad_usage")
-        built.upload(hub)
-    template = hub.put_task_template(built.spec.digest)
-    return CommandResult(template.model_dump(mode="json"), format_template(template))
-
-
 def _read_or_build(
     path: Path, model_cache: Path, out: Path, terms: Mapping[str, object]
 ) -> tuple["BuiltTask", Mapping[str, float]]:
@@ -127,7 +103,8 @@ def _read_or_build(
         except OSError as error:
             file = error.filename if path.is_dir() and error.filename else path
             raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
-    _require_hospital_extra()
+    if find_spec("peft") is None:
+        raise bad_input("building a task needs PEFT: pip install 'collegium[hospital]'", "bad_usage")
     from tier_local.learning.tasks.task import Task
 
     task = Task.load(path, model_cache).update(terms=terms)
@@ -142,8 +119,3 @@ def _build(task: "Task", out: Path) -> "BuiltTask":
     task.load_kind()
     with within_free_memory():
         return task.build(out)
-
-
-def _require_hospital_extra() -> None:
-    if find_spec("peft") is None:
-        raise bad_input("building a task needs PEFT: pip install 'collegium[hospital]'", "bad_usage")

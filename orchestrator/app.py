@@ -136,7 +136,7 @@ def create_app(
 
 
 def create_app_from_environment() -> FastAPI:
-    """Create the application from `hub.toml` and environment variables, as `collegium hub serve` does.
+    """Create the application from `hub.toml` and environment variables, as `collegium hub start` does.
 
     Also configures logging for the whole process, and starts tracing if an OTLP endpoint is set.
     """

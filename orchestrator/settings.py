@@ -153,7 +153,7 @@ class Settings(BaseSettings):
     trusted_proxies: str = ""
     """Comma-separated addresses of proxies whose `X-Forwarded-For` header is trusted."""
     api_processes: Annotated[int, Field(ge=1, le=256)] = 1
-    """Number of `collegium hub serve` processes. Each enforces its share of the rate limits."""
+    """Number of API processes. Each enforces its share of the rate limits."""
     rate_limit: str | None = "6000/minute"
     """Rate limit per network or auditor. Admins and the round coordinator get five times as much."""
     oidc_issuer: str | None = None

@@ -34,13 +34,13 @@ CATALOG = {
     "hospital": CommandInfo(
         _OPERATORS, "Run a hospital's site; manage its policy and privacy budget.", "hospital"
     ),
-    "node": CommandInfo(_OPERATORS, "Set up and run a network's node; list and admit nodes.", "node"),
+    "node": CommandInfo(_OPERATORS, "Set up and run a network's node.", "node"),
     "hub": CommandInfo(_ADMINS, "Set up, check, run, back up and upgrade the hub.", "hub"),
-    "admin": CommandInfo(_ADMINS, "Manage enrolments, API tokens and sign-ins.", "hub"),
+    "admin": CommandInfo(_ADMINS, "Invite and approve networks; give people access.", "hub"),
     "council": CommandInfo(_ADMINS, "Sign governance actions; fund tasks and settle payouts.", "council"),
-    "task": CommandInfo(_ADMINS, "List, pause and cancel tasks; follow rounds; fetch artifacts.", "hub"),
-    "models": CommandInfo(_ADMINS, "Download models and study reports; manage task templates.", "hub"),
+    "task": CommandInfo(_ADMINS, "List and watch tasks, and download their models.", "hub"),
+    "api": CommandInfo(_ADMINS, "Call any operation of the hub's REST API.", "hub"),
     "verify": CommandInfo(_VALIDATORS, "Recompute a task from the chain and its artifacts."),
-    "audit": CommandInfo(_VALIDATORS, "Export the hub's audit log and verify its integrity.", "hub"),
+    "audit": CommandInfo(_VALIDATORS, "Verify the integrity of the hub's audit log.", "hub"),
 }
 """The commands of this distribution, in the order in which the help lists them."""

@@ -1,8 +1,8 @@
 """Lazy loading of the `collegium` command's subcommands from entry points.
 
 Each entry point in the group `collegium.commands` names a Typer app. Several packages can contribute to one
-command group: the apps `node` and `node.admin` are merged into `collegium node`. An app that has a name of
-its own becomes a subgroup instead.
+command group: the apps `plugin` and `plugin.publish` are merged into `collegium plugin`. An app that has a
+name of its own becomes a subgroup instead.
 
 When run as root, a command rejects every path argument that another user controls. A parameter declared with
 `readable=False` is exempt: its command must check the path itself, or open it only after dropping privileges.

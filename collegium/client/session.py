@@ -67,7 +67,7 @@ class Session:
     def get(self, path: str, **query: str | int | None) -> Any:
         """Send a GET request and return its JSON. Query parameters that are None are omitted."""
         given = {name: value for name, value in query.items() if value is not None}
-        return _json(self.send("GET", path, params=given))
+        return parse_json(self.send("GET", path, params=given))
 
     def items(self, path: str, **query: str | int | None) -> Iterator[Any]:
         """Yield the items of a paginated list, fetching pages on demand."""
@@ -86,21 +86,42 @@ class Session:
             body: The JSON body, if any.
             if_match: An ETag; the request fails if the resource has changed since.
         """
-        key = {_KEY_HEADER: str(uuid.uuid4())} if self._max_attempts > 1 else {}
-        return _json(
-            self.send(
-                "POST", path, json=body, headers=key | _condition(if_match), max_attempts=self._max_attempts
-            )
-        )
+        return parse_json(self.call("POST", path, body, if_match=if_match))
 
     def put(self, path: str) -> Any:
         """Send a PUT request without a body and return its JSON."""
-        return _json(self.send("PUT", path, max_attempts=self._max_attempts))
+        return parse_json(self.call("PUT", path))
 
     def delete(self, path: str, *, if_match: str | None = None) -> Any:
         """Send a DELETE request and return its JSON, or None if the response has no body."""
-        response = self.send("DELETE", path, headers=_condition(if_match))
-        return _json(response) if response.content else None
+        response = self.call("DELETE", path, if_match=if_match)
+        return parse_json(response) if response.content else None
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        query: Mapping[str, str] | None = None,
+        *,
+        if_match: str | None = None,
+    ) -> httpx.Response:
+        """Send a request, and retry it if it is a PUT, or a POST, which then carries an idempotency key.
+
+        Args:
+            method: The HTTP method.
+            path: The API path.
+            body: The JSON body, if any.
+            query: The query parameters, if any.
+            if_match: An ETag; the request fails if the resource has changed since.
+        """
+        max_attempts = self._max_attempts if method in ("POST", "PUT") else 1
+        headers = {} if if_match is None else {"If-Match": if_match}
+        if method == "POST" and max_attempts > 1:
+            headers[_KEY_HEADER] = str(uuid.uuid4())
+        return self.send(
+            method, path, json=body, params=query or None, headers=headers, max_attempts=max_attempts
+        )
 
     def send(self, method: str, path: str, *, max_attempts: int = 1, **arguments: Any) -> httpx.Response:
         """Send a request to the hub and return the successful response.
@@ -166,7 +187,8 @@ def parse_response(model: type[Model], data: Any) -> Model:
         ) from error
 
 
-def _json(response: httpx.Response) -> Any:
+def parse_json(response: httpx.Response) -> Any:
+    """Return a response's JSON. Raises ``HubUnavailableError`` if it has none."""
     try:
         # The standard library's parser can crash the process on deeply nested input.
         return from_json(response.content)
@@ -200,7 +222,3 @@ def _is_transient(error: BaseException) -> bool:
     if isinstance(error, HubUnavailableError):
         return error.status == httpx.codes.SERVICE_UNAVAILABLE
     return isinstance(error, httpx.HTTPError)
-
-
-def _condition(if_match: str | None) -> dict[str, str]:
-    return {} if if_match is None else {"If-Match": if_match}

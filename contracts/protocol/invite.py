@@ -24,7 +24,7 @@ class InvalidInviteError(ProtocolError):
 
 
 class Invite(BaseModel):
-    """The file that ``collegium admin enrolment invite`` writes and ``collegium node init`` reads."""
+    """The file that ``collegium admin invite`` writes and ``collegium node init`` reads."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
@@ -76,6 +76,4 @@ class Invite(BaseModel):
         except ValidationError as error:
             raise_for_other_version(error)
             fault = describe_validation_error(error, "the file")
-            raise InvalidInviteError(
-                f"not an invite from `collegium admin enrolment invite` ({fault})"
-            ) from None
+            raise InvalidInviteError(f"not an invite from `collegium admin invite` ({fault})") from None

@@ -26,7 +26,14 @@ from deploy.hub.errors import translate_errors
 from deploy.hub.settings_file import choose_settings_file, require_settings_file
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import read_deployment_file
-from orchestrator.cli.server import ConfigOption, load_hub_settings, require_schema
+from orchestrator.cli.projection import check_projection
+from orchestrator.cli.server import (
+    ConfigOption,
+    audit_local_operation,
+    load_hub_settings,
+    require_schema,
+    serve_api,
+)
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
@@ -152,6 +159,14 @@ def init(
     return CommandResult({"config": str(config), "created": created}, text)
 
 
+@app.result_command("status")
+def status(_config: ConfigOption = None) -> CommandResult:
+    """Show which of the hub's processes run, whether it follows the chain, and its tasks."""
+    from deploy.hub.status import report_status
+
+    return report_status(_load_hub()[0])
+
+
 @app.command()
 def doctor(notify: NotifyOption = False, as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     """Check the hub's setup and say how to fix any problem. Exits with 1 if a check fails."""
@@ -181,6 +196,14 @@ def start(
     from orchestrator.cli.server import require_hardened_settings, require_no_restore
     from orchestrator.monitoring.logs import configure_logs
 
+    if only is Component.API:
+        serve_api()
+        return
+    if only is Component.WORKER:
+        from deploy.hub.worker import run_worker
+
+        run_worker()
+        return
     if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
         # In a container these two get no hub.toml; their settings come from the environment.
         exec_component(only, load_hub_settings())
@@ -204,6 +227,9 @@ def start(
 
 
 app.add_typer(build_maintenance_app("hub", "deploy.hub.maintenance_commands", translate_errors))
+
+
+app.result_command("projection")(check_projection)
 
 
 def _load_hub() -> tuple[Settings, Path]:

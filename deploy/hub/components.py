@@ -74,10 +74,10 @@ def supervise_components(settings: Settings) -> None:
 
 
 def exec_component(component: Component, settings: Settings) -> NoReturn:
-    """Replace this process with one of the hub's services, running as that service's system user.
+    """Replace this process with the hub's proxy, SuperLink or chain, running as its system user.
 
-    First rewrites nginx's configuration for the proxy, or Flower's connection file for the worker. The proxy
-    and the SuperLink do not inherit environment variables that may hold the hub's passwords.
+    First rewrites nginx's configuration for the proxy. The proxy and the SuperLink do not inherit environment
+    variables that may hold the hub's passwords.
 
     Raises:
         CommandError: A required setting or nginx is missing, or a restore is unfinished.
@@ -97,11 +97,7 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
         from deploy.hub.builtin_chain.service import run_chain
 
         run_chain(settings)
-    if component is Component.SUPERLINK:
-        execute(_superlink_command(settings), superlink_environment(settings))
-    if component is Component.WORKER:
-        write_flower_connection(settings)
-    execute([str(COLLEGIUM_PROGRAM), "hub", "serve" if component is Component.API else "worker"], os.environ)
+    execute(_superlink_command(settings), superlink_environment(settings))
 
 
 def flower_connection_file(settings: Settings) -> Path:

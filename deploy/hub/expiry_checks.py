@@ -55,7 +55,7 @@ def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
     )
     numbers = ", ".join(map(str, unit.scalars(query.order_by(TokenRecord.id).limit(10))))
     return (
-        f"these tokens expire within 30 days: {numbers}; run `collegium admin tokens rotate`"
+        f"these tokens expire within 30 days: {numbers}; run `collegium api rotate_token`"
         if numbers
         else None
     )

@@ -1,4 +1,4 @@
-# Example for a Prometheus on the hub's machine. Create its token with `collegium admin tokens create` (role
+# Example for a Prometheus on the hub's machine. Create its token with `collegium admin create-token` (role
 # auditor, restricted to the operation get_metrics), and store it where only Prometheus can read it.
 global:
   scrape_interval: 15s

@@ -1,43 +1,30 @@
-"""`collegium admin`: enrolments, API tokens and dashboard sign-ins.
+"""`collegium admin`: invite and approve networks, and give people access to the hub.
 
 The secrets of invites and tokens are written to private files and never printed.
 """
 
-from collections.abc import Callable
 from contextlib import closing
-from datetime import UTC, datetime
-from functools import partial
 from itertools import zip_longest
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import urljoin
 
 import typer
 
 from collegium.cli.profile import TOKEN_FILE, write_profile
 from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
-from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, join_results, list_result
-from collegium.common.system.files import atomic_writer
-from contracts.api.enrolment import EnrolmentResponse, InviteResponse
-from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
+from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, join_results
+from contracts.api.identity import TicketResponse
 from contracts.protocol.invite import Invite
 from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, load_local_settings, open_hub
-from orchestrator.cli.inputs import read_deployment_file, read_file, translate_file_errors
+from orchestrator.cli.inputs import read_deployment_file, read_file, translate_file_errors, write_secret
 from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
 from orchestrator.cli.waiting import Wait, action_result
 
-app = CommandGroup(help="Manage enrolments, API tokens and sign-ins.")
-enrolment_app = app.add_group("enrolment", "Invite networks and review their enrolments.")
-sessions_app = app.add_group("sessions", "List and end dashboard sessions.")
-tokens_app = app.add_group("tokens", "Create, list, rotate and revoke API tokens.")
+app = CommandGroup(help="Invite and approve networks, and give people access to the hub.")
 
 
-EnrolmentArgument = Annotated[int, typer.Argument(min=1, help="The enrolment ID.")]
-OutOption = Annotated[Path, typer.Option("--out", help="File to write the secret to.")]
-TokenOption = Annotated[int, typer.Option("--token", min=1, help="The token ID, as `list` shows it.")]
-
-
-@enrolment_app.result_command("invite")
+@app.result_command("invite")
 def invite(
     name: Annotated[list[str], typer.Option(help="The network's name.")],
     group: Annotated[
@@ -62,21 +49,20 @@ def invite(
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
     deployment, ttl_s = read_deployment_file(hub.deployment_file), parse_lifetime_s(expires_in, "30d")
     templates = [Invite.without_secret(each, hub.public_url, ca, deployment) for each in name]
-    results = []
-    for template, number, file in zip(templates, group, out, strict=True):
-        create = partial(api.invite_network, template.network, group=number, ttl_s=ttl_s)
+
+    def write_invite(template: Invite, number: int, file: Path) -> CommandResult:
+        created = write_secret(
+            lambda: api.invite_network(template.network, group=number, ttl_s=ttl_s).model_dump(mode="json"),
+            file,
+            template.to_json_with_secret,
+        )
         text = f"wrote the invite for {template.network} to {file}; it expires in {expires_in}"
-        results.append(CommandResult(_write_secret(create, file, template.to_json_with_secret), text))
-    return join_results(results)
+        return CommandResult(created, text)
+
+    return join_results([write_invite(*each) for each in zip(templates, group, out, strict=True)])
 
 
-@enrolment_app.result_command("list")
-def list_enrolments(api: Hub) -> CommandResult:
-    """List the enrolments that networks have submitted."""
-    return list_result(api.enrolments(), _format_enrolment, "no enrolments found")
-
-
-@enrolment_app.result_command("approve")
+@app.result_command("approve")
 def approve_enrolment(
     numbers: Annotated[list[int], typer.Argument(min=1, help="The IDs of one or more enrolments.")],
     api: Hub,
@@ -103,62 +89,11 @@ def approve_enrolment(
     )
 
 
-@enrolment_app.result_command("refuse")
-def refuse_enrolment(
-    number: EnrolmentArgument,
-    reason: Annotated[str, typer.Option(help="The reason, stored with the enrolment.")],
-    api: Hub,
-) -> CommandResult:
-    """Refuse an enrolment. The network needs a new invite to apply again."""
-    refused = api.refuse_enrolment(number, reason)
-    return CommandResult({"enrolment": number, "status": refused.status}, f"refused enrolment {number}")
-
-
-@enrolment_app.result_command("end")
-def end_enrolment(number: EnrolmentArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """End a network's approved enrolment, so that its name can be used again.
-
-    If its node is admitted, also drafts the governance action that removes it from the consortium.
-    """
-    if (action := api.end_enrolment(number).action) is None:
-        return CommandResult({"action": None}, f"ended enrolment {number}; its node is not admitted")
-    return action_result(api, api.action(action), wait_s)
-
-
-def _format_enrolment(each: EnrolmentResponse) -> str:
-    statement = each.statement
-    flower = "with" if statement.flower_key else "no"
-    text = f"{each.id}  {statement.network}  account {statement.node}, signing key {statement.signer}"
-    return f"{text}, {flower} Flower key, certificate {statement.certificate}: {each.status}"
-
-
-@sessions_app.result_command("list")
-def list_sessions(api: Hub) -> CommandResult:
-    """List the active dashboard sessions. Needs an admin or auditor token."""
-    return list_result(api.sessions(), _format_session, "no active sessions")
-
-
-@sessions_app.result_command("end")
-def end_session(
-    number: Annotated[int, typer.Option("--session", min=1, help="The session ID, as `list` shows it.")],
-    api: Hub,
-) -> CommandResult:
-    """End a dashboard session immediately. Needs an admin token."""
-    api.end_session(number)
-    return CommandResult({"session": number}, f"ended session {number}")
-
-
-def _format_session(session: SessionResponse) -> str:
-    expires = datetime.fromtimestamp(session.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
-    node = f" of {session.node}" if session.node else ""
-    return f"{session.session}  {session.name}: {session.role}{node}, expires {expires}"
-
-
-@tokens_app.result_command("create")
+@app.result_command("create-token")
 def create_token(
     name: Annotated[str, typer.Option(help="A name that says what the token is for.")],
     role: Annotated[str, typer.Option(help="admin, operator, auditor or coordinator.")],
-    out: OutOption,
+    out: Annotated[Path, typer.Option(help="File to write the secret to.")],
     api: Hub,
     node: Annotated[str | None, typer.Option(help="For the operator role: the node's address.")] = None,
     operation: Annotated[
@@ -177,64 +112,13 @@ def create_token(
     if as_profile:
         _write_hub_profile(out)
         out /= TOKEN_FILE
-    created = _write_secret(
+    created = write_secret(
         lambda: api.create_token(
             name, role, ttl_s=ttl_s, node=node, operations=operation or None, read_only=read_only
-        ),
+        ).model_dump(mode="json"),
         out,
     )
     return CommandResult(created, f"wrote token {created['token']} ({name}, {role}) to {out}")
-
-
-@tokens_app.result_command("list")
-def list_tokens(api: Hub) -> CommandResult:
-    """List the tokens that have not been revoked."""
-    return list_result(api.tokens(), _format_token, "no tokens found")
-
-
-@tokens_app.result_command("rotate")
-def rotate_token(
-    out: OutOption,
-    api: Hub,
-    number: Annotated[
-        int | None, typer.Option("--token", min=1, help="The token ID. Default: the token in use.")
-    ] = None,
-) -> CommandResult:
-    """Replace a token's secret. The old secret stops working immediately."""
-    token_id = api.current_token().token if number is None else number
-    created = _write_secret(lambda: api.rotate_token(token_id), out)
-    return CommandResult(created, f"wrote the new secret of token {token_id} to {out}")
-
-
-@tokens_app.result_command("revoke")
-def revoke_token(number: TokenOption, api: Hub) -> CommandResult:
-    """Revoke a token and every credential derived from it."""
-    api.revoke_token(number)
-    return CommandResult({"token": number}, f"revoked token {number} and every credential derived from it")
-
-
-def _write_secret(
-    create_secret: Callable[[], TokenSecretResponse | InviteResponse],
-    out: Path,
-    format_secret: Callable[[str], str] = str,
-) -> dict[str, Any]:
-    """Have the hub create a secret, and write it to a file that only its owner can read.
-
-    Args:
-        create_secret: Sends the API request that returns the secret.
-        out: The file to write.
-        format_secret: Converts the secret into the file's content.
-
-    Returns:
-        The response without the secret, plus the path under `file`.
-    """
-    # Open the file first: the hub returns the secret only once, so a failed write would lose it.
-    with translate_file_errors(out):
-        out.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with atomic_writer(out, is_private=True) as file:
-            created = create_secret()
-            file.write((format_secret(created.secret) + "\n").encode())
-    return {**created.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
 
 
 def _write_hub_profile(folder: Path) -> None:
@@ -247,14 +131,6 @@ def _write_hub_profile(folder: Path) -> None:
             read_file(hub.deployment_file),
             read_file(hub.ca_file) if hub.ca_file else None,
         )
-
-
-def _format_token(token: TokenResponse) -> str:
-    expires = datetime.fromtimestamp(token.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
-    node = f" of {token.node}" if token.node else ""
-    scope = f", only {', '.join(token.operations)}" if token.operations else ""
-    rights = f"{token.role}{node}{scope}"
-    return f"{token.token}  {token.name}: {rights}, expires {expires}, issued by {token.issued_by}"
 
 
 @app.result_command("dashboard-link")

@@ -1,4 +1,4 @@
-"""`collegium audit`: export the audit log and check it for tampering."""
+"""`collegium audit`: check the audit log for tampering."""
 
 import tempfile
 from contextlib import closing
@@ -16,28 +16,7 @@ from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_setti
 from orchestrator.cli.inputs import parse_address, read_deployment_file, translate_file_errors
 from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
 
-app = CommandGroup(help="Export the hub's audit log and verify its integrity.")
-
-DatabaseOption = Annotated[
-    bool, typer.Option("--from-database", help="Read the hub's database instead of calling its API.")
-]
-
-
-@app.result_command("export")
-def export(
-    out: Annotated[Path, typer.Option(help="The JSON Lines file to write.")],
-    url: UrlOption = None,
-    token_file: TokenFileOption = None,
-    from_database: DatabaseOption = False,
-    _config: ConfigOption = None,
-) -> CommandResult:
-    """Export the whole audit log to a file that `collegium audit verify` can check on any machine."""
-    with translate_file_errors(out):
-        with atomic_writer(out) as file:
-            _write_log(file, url, token_file, from_database)
-        with out.open("rb") as written:
-            count = sum(chunk.count(b"\n") for chunk in iter(lambda: written.read(1 << 20), b""))
-    return CommandResult({"rows": count, "file": str(out)}, f"wrote {count} rows to {out}")
+app = CommandGroup()
 
 
 @app.result_command("verify")
@@ -47,7 +26,10 @@ def verify(
     ] = None,
     url: UrlOption = None,
     token_file: TokenFileOption = None,
-    from_database: DatabaseOption = False,
+    from_database: Annotated[
+        bool, typer.Option("--from-database", help="Read the hub's database instead of calling its API.")
+    ] = False,
+    out: Annotated[Path | None, typer.Option(help="Keep the fetched log in this JSON Lines file.")] = None,
     rpc_url: Annotated[
         str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")
     ] = None,
@@ -69,6 +51,8 @@ def verify(
 
     Exit codes: 0 intact, 1 tampered with, 2 cannot be checked, 3 rows were lost in a restore.
     """
+    if file and out:
+        raise bad_input("--out keeps a log that is fetched from the hub; omit it or the file", "bad_usage")
     if file is None and url is None and (settings := load_local_settings()) is not None:
         rpc_url, deployment = rpc_url or settings.rpc_url, deployment or settings.deployment_file
     # Read the chain first. Otherwise an epoch anchored in between would cover rows that were not read.
@@ -77,7 +61,10 @@ def verify(
         if rpc_url is None or deployment is None
         else _read_epochs(rpc_url, deployment, anchored_by or [])
     )
-    rows = _read_rows(file, url, token_file, from_database)
+    if out is not None:
+        with translate_file_errors(out), atomic_writer(out) as written:
+            _write_log(written, url, token_file, from_database)
+    rows = _read_rows(file or out, url, token_file, from_database)
     findings = check_log(rows, epochs or ())
     for tampering in findings:
         print_status(f"{tampering.kind}: {tampering.sentence}")

@@ -1,20 +1,24 @@
 """`collegium council`: council members review and sign governance actions on their own machines.
 
-The hub may be compromised, so `show` and `sign` never contact it. They validate an action against the
-member's own deployment file and clock, and describe it from the signed fields and the task spec whose
-digest they hold. Payments go directly to the chain.
+The hub may be compromised, so `show` and `sign` validate an action against the member's own deployment file
+and clock, and describe it from the signed fields and the task spec whose digest they hold. Given a file, they
+never contact the hub. Payments go directly to the chain.
 """
 
 import json
+import re
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.client.api import Client
 from collegium.common.chain.key_file import read_key
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.lifetime import lifetime_option, parse_lifetime_s
@@ -36,7 +40,7 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.signatures import derive_address, new_private_key
 from contracts.sanitize import sanitize_line
-from orchestrator.cli.client import Hub
+from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import (
     TaskOption,
     parse_address,
@@ -45,6 +49,7 @@ from orchestrator.cli.inputs import (
     read_json_object,
     translate_file_errors,
 )
+from orchestrator.cli.server import ConfigOption
 from orchestrator.cli.waiting import Wait, action_line, action_result
 
 if TYPE_CHECKING:
@@ -62,13 +67,30 @@ PayerOption = Annotated[
     Path,
     typer.Option("--payer-key-file", help="Key file of the paying account. Never use the relayer's key."),
 ]
-FileArgument = Annotated[Path, typer.Argument(help="A governance action file.")]
-DigestArgument = Annotated[str, typer.Argument(help="The action's digest.")]
-YesOption = Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")]
 SpecOption = Annotated[
-    Path | None, typer.Option(help="The spec of a new task, to show its name and purpose.")
+    Path | None,
+    typer.Option(help="For a file: the spec of its new task, to show name and purpose."),
 ]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
+
+
+def _defer_hub(
+    url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
+) -> Callable[[], Client]:
+    return cache(partial(open_hub, url, token_file, _config))
+
+
+OpenHub = Annotated[Callable[[], Client], _defer_hub]
+"""Injects a function that returns the API client, for commands that also work without a hub."""
+
+
+@dataclass(frozen=True)
+class _ReviewedAction:
+    """A validated action, the spec of its new task if that is known, and its path unless it was fetched."""
+
+    file: GovernanceActionFile
+    spec: "TaskSpec | None"
+    path: Path | None
 
 
 @contextmanager
@@ -125,87 +147,6 @@ def draft(
     return _write(out, GovernanceActionFile(action=action))
 
 
-@app.result_command("show")
-def show(
-    file: FileArgument,
-    deployment: DeploymentOption,
-    typed_data: Annotated[
-        bool, typer.Option("--typed-data", help="Print the EIP-712 typed data for a wallet to sign.")
-    ] = False,
-    spec: SpecOption = None,
-) -> CommandResult:
-    """Describe what a governance action does and who has signed it. Works offline."""
-    action_file = _validate(_read(file), deployment)
-    action, text = action_file.action, _describe(action_file, read_file(spec) if spec else None)
-    data = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
-    if typed_data:
-        # Keep stdout valid JSON, so that it can be piped to a wallet.
-        print_status(text)
-        return CommandResult(data, json.dumps(action.typed_data(), indent=2))
-    return CommandResult(data, text)
-
-
-@app.result_command("sign")
-def sign(
-    file: FileArgument,
-    deployment: DeploymentOption,
-    key_file: Annotated[Path | None, typer.Option(help="File with your private key.")] = None,
-    member: Annotated[str | None, typer.Option(help="Your wallet's address, instead of --key-file.")] = None,
-    signature: Annotated[str | None, typer.Option(help="The wallet's signature of the typed data.")] = None,
-    yes: YesOption = False,
-    spec: SpecOption = None,
-) -> CommandResult:
-    """Show an action, ask for confirmation, and add your signature to its file. Works offline."""
-    action_file = _validate(_read(file), deployment)
-    text = _describe(action_file, read_file(spec) if spec else None)
-    if key_file is None and member and signature:
-        return _write(file, action_file.with_signature(parse_address(member), signature.lower()))
-    if key_file is None or member or signature:
-        raise bad_input("pass either --key-file, or --member and --signature", "bad_usage")
-    return _write(file, _confirm_and_sign(action_file, text, key_file, yes))
-
-
-@app.result_command("approve")
-def approve(
-    digests: Annotated[list[str], typer.Argument(help="The digests of one or more actions.")],
-    deployment: DeploymentOption,
-    key_file: Annotated[Path, typer.Option(help="File with your private key.")],
-    api: Hub,
-    yes: YesOption = False,
-    wait_s: Wait = None,
-) -> CommandResult:
-    """Fetch actions from the hub, and submit your signatures once you have confirmed them all."""
-    files = [_validate(_fetch(api, digest), deployment) for digest in digests]
-    signed = [
-        _confirm_and_sign(file, _describe(file, _fetch_spec(api, file)), key_file, yes) for file in files
-    ]
-    submitted = [api.submit_action(file) for file in signed]
-    return join_results([action_result(api, action, wait_s) for action in submitted])
-
-
-@app.result_command("send")
-def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerContext) -> CommandResult:
-    """Send a fully signed action directly to the chain. Any account can pay the gas."""
-    action_file = _read(file)
-    action_file.action.require_for(read_deployment_file(deployment))
-    with payer_context as payer:
-        transaction = payer.execute(action_file)
-    return CommandResult(
-        {"action": action_file.action.digest, "transaction": transaction},
-        f"executed in transaction {transaction}",
-    )
-
-
-@app.result_command("members")
-def members(api: Hub) -> CommandResult:
-    """List the council's members and threshold, as the hub reports them."""
-    council = api.council()
-    return CommandResult(
-        council.model_dump(),
-        "\n".join((f"{council.threshold} of these members must sign:", *council.members)),
-    )
-
-
 @app.result_command("list")
 def list_actions(
     api: Hub,
@@ -217,43 +158,104 @@ def list_actions(
     return list_result(api.actions(status), action_line, "no governance actions found")
 
 
-@app.result_command("fetch")
-def fetch(
-    digest: DigestArgument,
-    out: OutOption,
-    api: Hub,
-    spec_out: Annotated[
-        Path | None, typer.Option(help="Also write the spec of a new task to this file.")
-    ] = None,
+@app.result_command("show")
+def show(
+    action: Annotated[str, typer.Argument(help="An action's file, or its digest at the hub.")],
+    deployment: DeploymentOption,
+    hub: OpenHub,
+    spec: SpecOption = None,
+    typed_data: Annotated[
+        bool, typer.Option("--typed-data", help="Print the EIP-712 typed data for a wallet to sign.")
+    ] = False,
+    out: Annotated[Path | None, typer.Option(help="Save the action in this file.")] = None,
+    spec_out: Annotated[Path | None, typer.Option(help="Save the spec of its new task in this file.")] = None,
 ) -> CommandResult:
-    """Download an action from the hub to a file, and verify its digest."""
-    file = _fetch(api, digest)
+    """Describe what a governance action does and who has signed it. With a file, it works offline."""
+    reviewed = _load_action(action, deployment, spec, hub)
     if spec_out is not None:
-        spec = _parse_spec(file, api.action_spec(digest))
+        if reviewed.spec is None:
+            raise bad_input("--spec-out needs the digest of an action that creates a task", "bad_usage")
         with translate_file_errors(spec_out):
-            atomic_write(spec_out, spec.canonical_bytes())
-    return _write(out, file)
+            atomic_write(spec_out, reviewed.spec.canonical_bytes())
+    if out is not None:
+        print_status(_write(out, reviewed.file).text)
+    signed, text = reviewed.file.action, _describe(reviewed)
+    data = {"action": signed.digest, "sentences": signed.describe(), "typed_data": signed.typed_data()}
+    if typed_data:
+        # Keep stdout valid JSON, so that it can be piped to a wallet.
+        print_status(text)
+        return CommandResult(data, json.dumps(signed.typed_data(), indent=2))
+    return CommandResult(data, text)
+
+
+@app.result_command("sign")
+def sign(
+    actions: Annotated[list[str], typer.Argument(help="Actions' files, or their digests at the hub.")],
+    deployment: DeploymentOption,
+    hub: OpenHub,
+    key_file: Annotated[Path | None, typer.Option(help="File with your private key.")] = None,
+    member: Annotated[str | None, typer.Option(help="Your wallet's address, instead of --key-file.")] = None,
+    signature: Annotated[str | None, typer.Option(help="The wallet's signature of the typed data.")] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")] = False,
+    spec: SpecOption = None,
+    wait_s: Wait = None,
+) -> CommandResult:
+    """Show actions, ask for confirmation, and sign them once you have confirmed them all.
+
+    A file gets your signature added, which works offline. For a digest, the signature goes to the hub.
+    """
+    reviewed = [_load_action(each, deployment, spec, hub) for each in actions]
+    if key_file and not (member or signature):
+        signed = [_confirm_and_sign(each, key_file, yes) for each in reviewed]
+    elif member and signature and not key_file and len(reviewed) == 1:
+        signed = [reviewed[0].file.with_signature(parse_address(member), signature.lower())]
+    else:
+        raise bad_input("pass either --key-file, or one action with --member and --signature", "bad_usage")
+    # Hand over all signatures before waiting for any action.
+    results = [
+        _write(each.path, file) if each.path else hub().submit_action(file)
+        for each, file in zip(reviewed, signed, strict=True)
+    ]
+    return join_results(
+        [each if isinstance(each, CommandResult) else action_result(hub(), each, wait_s) for each in results]
+    )
 
 
 @app.result_command("submit")
-def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """Submit an action's signatures to the hub, which sends it to the chain once it has enough."""
+def submit(
+    file: Annotated[Path, typer.Argument(help="A governance action file.")],
+    hub: OpenHub,
+    payer_key_file: Annotated[
+        Path | None, typer.Option(help="Bypass the hub, and pay the gas from the account with this key.")
+    ] = None,
+    rpc_url: Annotated[
+        str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="To bypass the hub: the chain's URL.")
+    ] = None,
+    deployment: Annotated[
+        Path | None,
+        typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="To bypass the hub: your deployment file."),
+    ] = None,
+    wait_s: Wait = None,
+) -> CommandResult:
+    """Submit an action's signatures to the hub, which sends it to the chain once it has enough.
+
+    With --payer-key-file, send a fully signed action directly to the chain instead.
+    """
     action_file = _read(file)
-    response = api.submit_action(action_file)
+    if payer_key_file is not None:
+        if rpc_url is None or deployment is None:
+            raise bad_input("--payer-key-file needs --rpc-url and --deployment", "bad_usage")
+        action_file.action.require_for(read_deployment_file(deployment))
+        with _open_payer(rpc_url, deployment, payer_key_file) as payer:
+            transaction = payer.execute(action_file)
+        data = {"action": action_file.action.digest, "transaction": transaction}
+        return CommandResult(data, f"executed in transaction {transaction}")
+    response = hub().submit_action(action_file)
     if response.status != "executed" and (
         ignored := sorted(action_file.signatures.keys() - set(response.signed))
     ):
         print_status(f"ignored the signatures of non-members: {', '.join(ignored)}")
-    return action_result(api, response, wait_s)
-
-
-@app.result_command("discard")
-def discard(digest: DigestArgument, api: Hub) -> CommandResult:
-    """Delete an action from the hub. Needs an admin token."""
-    api.discard_action(digest)
-    return CommandResult(
-        {"action": digest}, "discarded the action; copies of its signatures stay valid until it expires"
-    )
+    return action_result(hub(), response, wait_s)
 
 
 def _read_private_key(file: Path) -> str:
@@ -276,17 +278,24 @@ def _read(file: Path) -> GovernanceActionFile:
     return GovernanceActionFile.parse(read_file(file))
 
 
-def _fetch(api: Hub, digest: str) -> GovernanceActionFile:
-    action_file = api.action(digest).file
-    if action_file.action.digest != digest:
-        raise CommandError(
-            f"the hub returned a different action, {action_file.action.digest}", code="wrong_bytes"
-        )
-    return action_file
-
-
-def _fetch_spec(api: Hub, file: GovernanceActionFile) -> bytes | None:
-    return api.action_spec(file.action.digest) if isinstance(file.action.call, CreateTask) else None
+def _load_action(
+    name: str, deployment: Path, spec_file: Path | None, hub: Callable[[], Client]
+) -> _ReviewedAction:
+    """Read an action from a file, or fetch it by its digest, and validate it without trusting the hub."""
+    path = None if re.fullmatch(r"0x[0-9a-f]{64}", name) else Path(name)
+    file = _read(path) if path else hub().action(name).file
+    if path is None and file.action.digest != name:
+        raise CommandError(f"the hub returned a different action, {file.action.digest}", code="wrong_bytes")
+    file.action.require_for(read_deployment_file(deployment))
+    # The contract checks the expiry only on execution, so an action that expires far in the future could be
+    # held back for years.
+    file.action.require_current(int(time.time()))
+    spec = None
+    if spec_file is not None:
+        spec = _parse_spec(file, read_file(spec_file))
+    elif path is None and isinstance(file.action.call, CreateTask):
+        spec = _parse_spec(file, hub().action_spec(name))
+    return _ReviewedAction(file, spec, path)
 
 
 def _parse_spec(file: GovernanceActionFile, data: bytes) -> "TaskSpec":
@@ -299,50 +308,32 @@ def _parse_spec(file: GovernanceActionFile, data: bytes) -> "TaskSpec":
     return spec
 
 
-def _describe_task(file: GovernanceActionFile, spec_json: bytes | None) -> Iterator[str]:
-    if spec_json is not None:
-        spec = _parse_spec(file, spec_json)
-        yield sanitize_line(f"Task: {spec.name} ({spec.data.kind})")
-        yield sanitize_line(f"Purpose, as stated by its author: {spec.purpose or 'none'}")
-    elif isinstance(file.action.call, CreateTask):
-        yield "Pass --spec to see the task's name and purpose."
-
-
-def _confirm_and_sign(
-    action_file: GovernanceActionFile, description: str, key_file: Path, yes: bool
-) -> GovernanceActionFile:
+def _confirm_and_sign(action: _ReviewedAction, key_file: Path, yes: bool) -> GovernanceActionFile:
     private_key = _read_private_key(key_file)
-    print_status(description)
+    print_status(_describe(action))
     if not yes:
         print_status("A signature cannot be revoked. Type yes to sign:")
         if sys.stdin.readline().strip().lower() != "yes":
             raise CommandError("nothing was signed", code="not_confirmed", exit_code=ExitCode.REFUSED)
-    return action_file.signed(private_key)
+    return action.file.signed(private_key)
 
 
-def _validate(action_file: GovernanceActionFile, deployment: Path) -> GovernanceActionFile:
-    action_file.action.require_for(read_deployment_file(deployment))
-    # The contract checks the expiry only on execution, so an action that expires far in the future could be
-    # held back for years.
-    action_file.action.require_current(int(time.time()))
-    return action_file
-
-
-def _describe(file: GovernanceActionFile, spec_json: bytes | None) -> str:
-    signers = (
+def _describe(action: _ReviewedAction) -> str:
+    file, spec = action.file, action.spec
+    lines = [f"Governance action {file.action.digest}"]
+    if spec is not None:
+        lines.append(sanitize_line(f"Task: {spec.name} ({spec.data.kind})"))
+        lines.append(sanitize_line(f"Purpose, as stated by its author: {spec.purpose or 'none'}"))
+    elif isinstance(file.action.call, CreateTask):
+        lines.append("Pass --spec to see the task's name and purpose.")
+    lines += file.action.describe()
+    lines += (
         f"Signed by the key of {each}."
         if file.is_signed_by_key(each)
         else f"NOT verified: the signature of {each}."
         for each in file.signatures
     )
-    return "\n".join(
-        (
-            f"Governance action {file.action.digest}",
-            *_describe_task(file, spec_json),
-            *file.action.describe(),
-            *signers,
-        )
-    )
+    return "\n".join(lines)
 
 
 def _write(out: Path, file: GovernanceActionFile) -> CommandResult:

@@ -1,14 +1,15 @@
-"""Shared options and input parsing: files and addresses."""
+"""Shared options, input parsing, and files for secrets."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from collegium.common.cli.output import bad_input
+from collegium.common.system.files import atomic_writer
 from collegium.common.system.privileges import UnsafePathError, require_root_only
 from collegium.common.system.text_file import read_text
 
@@ -61,6 +62,28 @@ def read_deployment_file(file: Path) -> "Deployment":
     from contracts.protocol.deployment import Deployment
 
     return Deployment.parse(read_file(file))
+
+
+def write_secret(
+    create_secret: Callable[[], Mapping[str, Any]], out: Path, format_secret: Callable[[str], str] = str
+) -> dict[str, Any]:
+    """Have the hub create a secret, and write it to a file that only its owner can read.
+
+    Args:
+        create_secret: Sends the API request, and returns its JSON response with the key `secret`.
+        out: The file to write.
+        format_secret: Converts the secret into the file's content.
+
+    Returns:
+        The response without the secret, plus the path under `file`.
+    """
+    # Open the file first: the hub returns the secret only once, so a failed write would lose it.
+    with translate_file_errors(out):
+        out.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with atomic_writer(out, is_private=True) as file:
+            created = {**create_secret(), "file": str(out)}
+            file.write((format_secret(created.pop("secret")) + "\n").encode())
+    return created
 
 
 def parse_address(text: str) -> str:

@@ -10,25 +10,36 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.common.cli.exit_codes import ExitCode
-from collegium.common.cli.output import CommandError, CommandGroup, CommandResult, bad_input
+from collegium.common.cli.output import CommandError, CommandResult, bad_input
 from orchestrator.cli.server import HubSettings, as_hub_user, audit_local_operation, resolve_setting
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
     from orchestrator.worker.projection_repair import ProjectionRepair
 
-app = CommandGroup(name="projection", help="Check or rebuild the database's copy of the chain state.")
-
-_LEASE_HOLDER = "collegium hub projection rebuild"
+_LEASE_HOLDER = "collegium hub projection --rebuild"
 _MAX_SWAP_S = 120
 
 
-@app.result_command("check")
-def check(settings: HubSettings) -> CommandResult:
-    """Replay the chain from the deployment block and report the first database row that differs.
+def check_projection(
+    settings: HubSettings,
+    rebuild: Annotated[
+        bool, typer.Option("--rebuild", help="Replace the copy. An interrupted rebuild changes nothing.")
+    ] = False,
+    scratch: Annotated[
+        Path,
+        typer.Option(readable=False, help="Folder for a rebuild's replica, from which it can resume."),
+    ] = Path("."),
+) -> CommandResult:
+    """Compare the database's copy of the chain's state (the projection) with the chain's events.
 
-    The worker may keep running. Exits with 1 if a row differs.
+    Reports the first row that differs, and then exits with 1. The worker may keep running; it waits while
+    --rebuild replaces the tables.
     """
+    return _rebuild(settings, scratch) if rebuild else _check(settings)
+
+
+def _check(settings: "Settings") -> CommandResult:
     with (
         as_hub_user(settings),
         TemporaryDirectory() as folder,
@@ -37,28 +48,14 @@ def check(settings: HubSettings) -> CommandResult:
         difference, last = repair.first_difference()
         audit_local_operation(settings, "check_projection")
     if difference is not None:
-        message = f"{difference}; run `collegium hub projection rebuild` to fix it"
+        message = f"{difference}; run `collegium hub projection --rebuild` to fix it"
         raise CommandError(message, code="projection_differs")
     return CommandResult(
         {"block": last.number}, f"the projection matches the chain up to block {last.number}"
     )
 
 
-@app.result_command("rebuild")
-def rebuild(
-    settings: HubSettings,
-    scratch: Annotated[
-        Path,
-        typer.Option(
-            readable=False, help="Folder for the temporary replica, from which an interrupted run resumes."
-        ),
-    ] = Path("."),
-) -> CommandResult:
-    """Rebuild the hub's database copy of the chain's state (the projection) from the chain's events.
-
-    The worker may keep running; it waits while the tables are replaced. An interrupted rebuild leaves the
-    tables unchanged and resumes when you run it again.
-    """
+def _rebuild(settings: "Settings", scratch: Path) -> CommandResult:
     from collegium.common.system.privileges import require_root_only
     from collegium.common.web.audit_context import audit_as, build_local_context
     from orchestrator.audit.service import AuditedDatabase

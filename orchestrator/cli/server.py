@@ -1,4 +1,4 @@
-"""`collegium hub serve`, and the settings helpers for commands that run on the hub's machine."""
+"""The API's process, and the settings helpers for commands that run on the hub's machine."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import click
 import typer
 
-from collegium.common.cli.output import CommandError, bad_input, exit_on_error
+from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.system.garbage_collection import restore_full_collections
 from collegium.common.system.privileges import acting_as
 
@@ -49,13 +49,8 @@ _CONFIG_HELP = "The hub's settings file. Default: COLLEGIUM_CONFIG, then /etc/co
 ConfigOption = Annotated[Path | None, typer.Option("--config", callback=use_config, help=_CONFIG_HELP)]
 
 
-app = typer.Typer(add_completion=False)
-
-
-@app.command()
-@exit_on_error()
-def serve(_config: ConfigOption = None) -> None:
-    """Serve the REST API and the dashboard on the configured host and port."""
+def serve_api() -> None:
+    """Serve the REST API and the dashboard on the configured host and port, until a stop signal."""
     import uvicorn
 
     from collegium.common.web.connections import prepare_server

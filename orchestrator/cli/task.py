@@ -1,4 +1,4 @@
-"""`collegium task`: list, pause and cancel tasks, follow their rounds, and transfer their artifacts."""
+"""`collegium task`: list tasks, follow their rounds, and download their models."""
 
 from pathlib import Path
 from typing import Annotated
@@ -11,25 +11,18 @@ from collegium.common.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
+    bad_input,
     list_result,
     print_status,
-    result_command,
 )
-from collegium.common.system.files import atomic_writer
-from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.api.rounds import RoundResponse
-from contracts.digests import file_digest
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import UNITS_PER_POINT
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, translate_file_errors
-from orchestrator.cli.waiting import Wait, action_result, timeout_error
+from orchestrator.cli.waiting import timeout_error
 
-app = CommandGroup(help="Manage tasks. A task fine-tunes one model over several rounds.")
-artifacts_app = app.add_group("artifacts", "Upload and download adapters, reports and specs by digest.")
-rounds_app = app.add_group("rounds", "Watch rounds, and list their points and faults.")
+app = CommandGroup(help="List and watch tasks, and download their models.")
 
-TaskFilter = Annotated[int | None, typer.Option(min=1, help="Filter by task ID.")]
 _ENDED_STATUSES = ("finished", "cancelled")
 
 
@@ -47,76 +40,30 @@ def list_tasks(api: Hub) -> CommandResult:
     )
 
 
-@app.result_command("evidence")
-def evidence(
-    api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip file to write.")]
+@app.result_command("download")
+def download(
+    api: Hub,
+    task: TaskOption,
+    out: Annotated[Path, typer.Option(help="The folder to write.")],
+    model: Annotated[str | None, typer.Option(help="The model's digest. Default: the task's latest.")] = None,
 ) -> CommandResult:
-    """Download a task's artifacts, signed events and the audit log, for `collegium verify --bundle`."""
-    with translate_file_errors(out), atomic_writer(out) as file:
-        api.export_evidence(number, file)
+    """Download a model with its task spec and its validation, whose recalibration exports apply."""
+    found = next((each for each in api.models(task) if model in (None, each.digest)), None)
+    if found is None:
+        raise bad_input(f"task {task} has no such model; see `collegium api list_models`", "unknown_model")
+    with translate_file_errors(out):
+        out.mkdir(parents=True, exist_ok=True)
+        validation = api.download_validation(task, found.digest, out)
+        api.download(api.task(task).spec_digest, out / "task.json")
+        api.download(found.digest, out / "adapter.safetensors")
     return CommandResult(
-        {"file": str(out)}, f"wrote the evidence bundle of task {number} to {out}; see the README in it"
+        {"digest": found.digest, "folder": str(out), "is_validated": validation is not None},
+        f"downloaded the model of round {found.round} to {out}\n"
+        f"{validation or 'no network has validated it yet; a later download may bring a recalibration'}",
     )
 
 
-@app.command("cancel", help="Draft an action that ends a task permanently, after any open round.")
-@app.command("unpause", help="Draft an action that resumes a paused task.")
-@app.command("pause", help="Draft an action that pauses a task and aborts its open round without faults.")
-@result_command
-def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """Draft a pause, unpause or cancel action, depending on the name that the command was invoked by."""
-    drafts = {"pause": api.pause_task, "unpause": api.unpause_task, "cancel": api.cancel_task}
-    return action_result(api, drafts[str(context.info_name)](number), wait_s)
-
-
-@artifacts_app.result_command("put")
-def put_artifact(file: Annotated[Path, typer.Option(help="The file to upload.")], api: Hub) -> CommandResult:
-    """Upload a file under its SHA-256 digest. An interrupted upload resumes."""
-    with translate_file_errors(file):
-        digest = file_digest(file)
-        api.upload(digest, file)
-    return CommandResult({"digest": digest}, f"uploaded {file} as {digest}")
-
-
-@artifacts_app.result_command("get")
-def get_artifact(
-    digest: Annotated[str, typer.Option(help="The artifact's digest.")],
-    out: Annotated[Path, typer.Option(help="The file to write.")],
-    api: Hub,
-) -> CommandResult:
-    """Download an artifact. The file appears only after its digest has been verified.
-
-    For a model, use `collegium models download`, which includes any recalibration.
-    """
-    with translate_file_errors(out):
-        api.download(digest, out)
-    return CommandResult({"digest": digest, "file": str(out)}, f"downloaded {digest} to {out}")
-
-
-@rounds_app.result_command("points")
-def points(api: Hub, task: TaskFilter = None) -> CommandResult:
-    """List the reward points that each node gained or lost in each round."""
-    return list_result(api.points(task=task), _format_points, "no points found")
-
-
-def _format_points(each: PointsResponse) -> str:
-    earned = f"{each.points / UNITS_PER_POINT:+.1f} points{', voided' if each.is_voided else ''}"
-    return f"task {each.task}  round {each.round}  {each.node}  {earned}"
-
-
-@rounds_app.result_command("faults")
-def faults(api: Hub, task: TaskFilter = None) -> CommandResult:
-    """List the nodes' recorded failures in rounds, such as an unrevealed vote, and any fines."""
-    return list_result(api.faults(task=task), _format_fault, "no faults found")
-
-
-def _format_fault(each: FaultResponse) -> str:
-    fine = each.fine
-    fined = "" if fine is None else f", fined {fine.amount}{' and waived' if fine.is_waived else ''}"
-    return f"task {each.task}  round {each.round}  {each.node}  {each.fault}{fined}"
-
-
-@rounds_app.result_command("watch")
+@app.result_command("watch")
 def watch(
     task: Annotated[int, typer.Option(help="The task ID.")],
     api: Hub,

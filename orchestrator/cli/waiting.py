@@ -62,7 +62,7 @@ def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: flo
     """
     if action.status == "waiting":
         print_status(
-            f"council members can sign it with: collegium council approve {action.action} --key-file FILE"
+            f"council members can sign it with: collegium council sign {action.action} --key-file FILE"
         )
     if wait_s is not None:
         deadline_s = monotonic() + wait_s

@@ -220,9 +220,7 @@ class TokenService:
     def _authorize_change(self, unit: UnitOfWork, caller: Principal) -> Sequence[str]:
         """Check the caller inside the transaction that changes tokens; return the issuers of the result."""
         if caller.signed_in_unix_s is not None and caller.role != "admin":
-            raise NotAllowedError(
-                "in the dashboard only an admin changes tokens; use `collegium admin tokens`"
-            )
+            raise NotAllowedError("in the dashboard only an admin changes tokens; use the REST API")
         return revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
 
     def issue_to_signer(self, node: str, signer: str, ttl_s: int) -> TokenSecretResponse:

@@ -40,7 +40,7 @@ def readiness(services: ServicesDep, response: Response) -> ReadyResponse:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))
             warnings += tuple(load_warnings(unit).values())
             if unit[ProjectionRepository].last_block() is None:
-                not_ready = ("the worker has not read the chain yet; is `collegium hub worker` running?",)
+                not_ready = ("the worker has not read the chain yet; see `collegium hub status`",)
     except DatabaseUnavailableError:
         not_ready = ("the database is unavailable or is not migrated; run `collegium hub doctor`",)
         warnings = ()

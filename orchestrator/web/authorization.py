@@ -36,7 +36,7 @@ MAX_CONNECTIONS: dict[Role, int] = {"admin": 2048, "coordinator": 2048, "operato
 """Per principal."""
 _READING = frozenset({"GET", "HEAD"})
 
-_bearer = HTTPBearer(auto_error=False, description="A token from `collegium admin tokens`.")
+_bearer = HTTPBearer(auto_error=False, description="A token from `collegium admin create-token`.")
 
 
 def get_client_address(request: Request) -> str:

@@ -1,4 +1,4 @@
-"""Runs ``collegium hub serve`` on SQLite in a subprocess, for benchmarks."""
+"""Runs ``collegium hub start --only api`` on SQLite in a subprocess, for benchmarks."""
 
 import os
 import signal
@@ -83,7 +83,7 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
         **settings,
     }
     with process(
-        [Path(sys.executable).with_name("collegium"), "hub", "serve"], folder, environment
+        [Path(sys.executable).with_name("collegium"), "hub", "start", "--only=api"], folder, environment
     ) as running:
         wait_until_ready(f"http://127.0.0.1:{port}/healthz", running)
         yield ServedHub(port, token, running.pid, database_url)

@@ -1,6 +1,6 @@
 """Compares an API read with an empty FastAPI endpoint, both served by uvicorn with the same settings.
 
-The read is an authenticated request for a final round of four nodes, from ``collegium hub serve`` on SQLite;
+The read is an authenticated request for a final round of four nodes, from the hub's API on SQLite;
 the response has a few kilobytes. The baseline returns ``{}`` and has no middleware, authentication or
 database. 64 keep-alive clients send requests back to back. The two servers are measured alternately, and the
 fastest time slice of each counts.

@@ -1,6 +1,6 @@
 """Relays the signed messages of 200 nodes in 20 rounds through the API, the outbox and Anvil.
 
-``collegium hub serve`` and ``collegium hub worker`` run on SQLite. Anvil mines each transaction immediately,
+The hub's API and worker run on SQLite. Anvil mines each transaction immediately,
 and also four blocks per second. Each round draws the contracts' maximum of 16 proposers and 64 voters, which
 gives 208 messages from at most 80 nodes. To involve all nodes, two tasks of ten rounds run concurrently.
 Messages are signed with each node's key and posted by 64 concurrent clients.
@@ -231,8 +231,8 @@ def set_up(stack: ExitStack, folder: Path, nodes: int, **settings: str) -> Conso
         "COLLEGIUM_PORT": str(port),
         **settings,
     }
-    server = stack.enter_context(process([COLLEGIUM, "hub", "serve"], folder, environment))
-    worker = stack.enter_context(process([COLLEGIUM, "hub", "worker"], folder, environment))
+    server = stack.enter_context(process([COLLEGIUM, "hub", "start", "--only=api"], folder, environment))
+    worker = stack.enter_context(process([COLLEGIUM, "hub", "start", "--only=worker"], folder, environment))
     wait_until_ready(f"http://127.0.0.1:{port}/readyz", server)
     headers = {"Authorization": f"Bearer {token}"}
     limits = httpx.Limits(max_connections=CLIENTS, max_keepalive_connections=CLIENTS)

@@ -1,6 +1,6 @@
 """Checks that 1,000 event stream listeners each receive every event, in order.
 
-``collegium hub serve`` runs on SQLite while another connection repeatedly writes the events of an eight-node
+The hub's API runs on SQLite while another connection repeatedly writes the events of an eight-node
 round. Each listener drops its connection at random points, sometimes mid-event, and resumes with
 Last-Event-ID. The result counts missing, duplicated and reordered events.
 """

@@ -1,4 +1,4 @@
-"""Measures the time from starting ``collegium hub serve`` until /readyz succeeds, without torch and flwr.
+"""Measures the time from starting the hub's API until /readyz succeeds, without torch and flwr.
 
 The best of several starts counts, so the first one fills the bytecode cache. The time of ``import
 orchestrator.app`` alone is reported too.
@@ -20,7 +20,8 @@ STARTS = 1 if TINY else 5
 MAX_S = 5.0
 BLOCK_IMPORTS = "import sys; sys.modules.update(torch=None, flwr=None); "
 SERVE = (
-    BLOCK_IMPORTS + "sys.argv = ['collegium', 'hub', 'serve']\nfrom collegium.cli.main import main; main()"
+    BLOCK_IMPORTS
+    + "sys.argv = ['collegium', 'hub', 'start', '--only=api']\nfrom collegium.cli.main import main; main()"
 )
 IMPORT = BLOCK_IMPORTS + "import orchestrator.app"
 BYTECODE_CACHE = {"PYTHONDONTWRITEBYTECODE": ""}

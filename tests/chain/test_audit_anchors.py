@@ -276,7 +276,7 @@ def test_export_verifies_and_tampering_is_reported(anchored: Log, tmp_path: Path
     out = tmp_path / "log.jsonl"
     done = runner.invoke(
         app,
-        ["audit", "export", "--from-database", "--out", str(out), "--json"],
+        ["audit", "verify", "--from-database", "--out", str(out), "--json"],
         env={"COLLEGIUM_DATABASE_URL": anchored.url},
     )
     assert json.loads(done.stdout)["data"]["rows"] == 12

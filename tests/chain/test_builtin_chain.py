@@ -152,7 +152,7 @@ def test_hub_keeps_time_while_the_chain_is_idle(hub: HubFolder) -> None:
             assert (indexer.run_once(), indexer.run_once()) == (True, False)
             with database.read() as unit:
                 assert chain_time_unix_s(unit, indexer.clock) == indexer.clock.now_unix_s()
-        hub.run("hub", "projection", "check")
+        hub.run("hub", "projection")
     assert journal.read_bytes() == before
 
 

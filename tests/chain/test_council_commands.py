@@ -89,13 +89,13 @@ def test_council_key_is_private_and_never_overwritten() -> None:
 def test_governance_action_can_be_executed_without_a_hub(world: World) -> None:
     run(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
     run("council sign action --key-file a", "yes\n")
-    assert_fails("council send action --payer-key-file payer", 2, "signatures of 2")
+    assert_fails("council submit action --payer-key-file payer", 2, "signatures of 2")
     shown = CliRunner().invoke(app, ["council", "show", "action", "--typed-data"])
     by_wallet = Account.sign_typed_data(COUNCIL_KEYS[1], full_message=json.loads(shown.stdout)).signature
     run(f"council sign action --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
-    run("council send action --payer-key-file payer")
+    run("council submit action --payer-key-file payer")
     assert world.views.node(NODE).group == 9
-    assert_fails("council send action --payer-key-file payer", 3, "ActionAlreadyExecuted")
+    assert_fails("council submit action --payer-key-file payer", 3, "ActionAlreadyExecuted")
 
 
 def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world: World) -> None:
@@ -146,7 +146,7 @@ def test_task_is_created_and_approved_through_the_hub(
         monkeypatch.setenv("COLLEGIUM_URL", url)
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
         monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.step())
-        assert set(run("council members")["members"]) == set(MEMBERS)
+        assert set(run("api get_council")["members"]) == set(MEMBERS)
         digest = run(create)["action"]
         with hub.database.read() as unit:
             assert is_referenced(unit, DEFAULT_TERMS.initial_adapter_digest), (
@@ -154,29 +154,29 @@ def test_task_is_created_and_approved_through_the_hub(
             )
         assert [each["action"] for each in run("council list --status waiting")["items"]] == [digest]
         assert_fails(f"{create} --term round=7", 2, "terms.round")
-        run(f"council fetch {digest} --out a.json --spec-out spec.json")
+        run(f"council show {digest} --out a.json --spec-out spec.json")
         spec = make_spec(DEFAULT_TERMS.initial_adapter_digest)
-        for command in (f"approve {digest}", "sign a.json --spec spec.json"):
+        for command in (f"sign {digest}", "sign a.json --spec spec.json"):
             assert f"Task: {spec.name} " in invoke(f"council {command} --key-file a").stderr
         other = spec.model_copy(update={"purpose": "Something harmless."}).canonical_bytes()
         with monkeypatch.context() as patched:
             patched.setattr(Client, "action_spec", lambda *_: other)
-            assert_fails(f"council approve {digest} --key-file a --yes", 1, "no task with the spec")
+            assert_fails(f"council sign {digest} --key-file a --yes", 1, "no task with the spec")
         run("council sign a.json --key-file a --yes")
         assert_fails("council submit a.json --wait --timeout-s 0", 4, digest)
-        assert_fails(f"council approve {digest} --key-file c", 3, "nothing was signed")
-        approved = run(f"council approve {digest} --key-file c --wait", "yes\n")
+        assert_fails(f"council sign {digest} --key-file c", 3, "nothing was signed")
+        approved = run(f"council sign {digest} --key-file c --wait", "yes\n")
         assert approved["task"] == run(create)["task"] == 1
         assert re.search(r": active\b.*\b0 of 7\b", CliRunner().invoke(app, ["task", "list"]).stdout)
-        assert run("models list")["items"] == []
-        assert_fails("task unpause --task 1 --token-file admin", 3, "not paused")
-        cancel = GovernanceActionResponse.model_validate(run("task cancel --task 1 --token-file admin"))
+        assert run("api list_models")["items"] == []
+        assert_fails("api unpause_task task=1 --token-file admin", 3, "not paused")
+        cancel = GovernanceActionResponse.model_validate(run("api cancel_task task=1 --token-file admin"))
         assert cancel.file.action.call == Cancel(task=1)
-        run(f"council discard {cancel.action} --token-file admin")
+        run(f"api discard_action digest={cancel.action} --token-file admin")
         assert len(run("council list")["items"]) == 1
         monkeypatch.setattr(Client, "action", lambda *_: cancel.model_copy(update={"action": digest}))
-        assert_fails(f"council fetch {digest} --out swapped", 1, cancel.action)
-        assert_fails(f"council approve {digest} --key-file a --yes", 1, cancel.action)
+        assert_fails(f"council show {digest} --out swapped", 1, cancel.action)
+        assert_fails(f"council sign {digest} --key-file a --yes", 1, cancel.action)
         assert not Path("swapped").exists()
 
 

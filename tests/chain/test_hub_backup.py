@@ -131,7 +131,7 @@ def test_backup_older_than_the_chain_restores_and_catches_up(
     with running_worker(hub) as worker:
         assert anchor_all(hub, worker) > anchored
     assert hub.run(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
-    hub.run("hub", "projection", "check")
+    hub.run("hub", "projection")
 
 
 def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Path) -> None:

@@ -69,20 +69,20 @@ def hub(played: World, tmp_path: Path) -> Iterator[Hub]:
 
 
 def test_difference_is_detected_and_repaired(hub: Hub) -> None:
-    code, envelope = hub.run("check")
+    code, envelope = hub.run()
     assert (code, envelope["ok"]) == (0, True)
     hub.execute(
         "UPDATE chain_documents SET body = json_set(body, '$.deadline_unix_s', 1) WHERE kind = 'round'"
     )
-    code, envelope = hub.run("check")
+    code, envelope = hub.run()
     assert (code, envelope["error"]["code"]) == (1, "projection_differs")
     assert re.match(r"chain_documents\b.*round.*0000000001/0000000001", envelope["error"]["message"])
     assert "deadline_unix_s is 1," in envelope["error"]["message"]
-    assert "collegium hub projection rebuild" in envelope["error"]["message"]
-    code, envelope = hub.run("rebuild", "--scratch", str(hub.scratch))
+    assert "collegium hub projection --rebuild" in envelope["error"]["message"]
+    code, envelope = hub.run("--rebuild", "--scratch", str(hub.scratch))
     assert (code, envelope["ok"]) == (0, True)
     assert list(hub.scratch.iterdir()) == []
-    assert hub.run("check")[0] == 0
+    assert hub.run()[0] == 0
     assert hub.audited() == ["check_projection", "check_projection", "rebuild_projection", "check_projection"]
     with hub.database.read() as unit:
         lease = unit.get(Lease, ONLY_ROW)
@@ -91,17 +91,17 @@ def test_difference_is_detected_and_repaired(hub: Hub) -> None:
 
 
 def test_unreachable_chain_is_a_chain_error(hub: Hub) -> None:
-    for command in (["check"], ["rebuild", "--scratch", str(hub.scratch)]):
+    for command in ([], ["--rebuild", "--scratch", str(hub.scratch)]):
         code, envelope = hub.run(*command, COLLEGIUM_RPC_URL="http://127.0.0.1:1")
         assert (code, envelope["error"]["code"]) == (1, "chain_error")
     assert hub.audited() == []
 
 
 def test_setup_errors_have_specific_codes(hub: Hub, tmp_path: Path) -> None:
-    code, envelope = hub.run("check", COLLEGIUM_DATABASE_URL=f"sqlite:///{tmp_path}/other.sqlite3")
+    code, envelope = hub.run(COLLEGIUM_DATABASE_URL=f"sqlite:///{tmp_path}/other.sqlite3")
     assert (code, envelope["error"]["code"]) == (2, "not_migrated")
-    code, envelope = hub.run("check", COLLEGIUM_DATABASE_URL="postgresql://ada:secret@127.0.0.1:1/hub")
+    code, envelope = hub.run(COLLEGIUM_DATABASE_URL="postgresql://ada:secret@127.0.0.1:1/hub")
     assert (code, envelope["error"]["code"]) == (1, "database")
     assert "secret" not in envelope["error"]["message"]
-    code, envelope = hub.run("check", COLLEGIUM_DEPLOYMENT_FILE=str(tmp_path / "none.json"))
+    code, envelope = hub.run(COLLEGIUM_DEPLOYMENT_FILE=str(tmp_path / "none.json"))
     assert (code, envelope["error"]["code"]) == (2, "bad_settings")

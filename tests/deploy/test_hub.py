@@ -65,16 +65,16 @@ def test_new_hub_passes_the_doctor(deployed: Consortium) -> None:
 
 
 def test_profile_never_sends_its_token_to_another_url(deployed: Consortium) -> None:
-    council, command = deployed.machines["council"], "collegium --profile ~/ADA/consortium council members"
+    council, command = deployed.machines["council"], "collegium --profile ~/ADA/consortium council list"
     council.run(command)
     assert council.attempt(f"{command} --url https://chain.example.org")[0] == 2
 
 
 def test_root_opens_the_database_as_the_hubs_user(deployed: Consortium) -> None:
     assert deployed.cli_json("audit verify --from-database")["rows"] > 0
-    code, output = deployed.hub.attempt("collegium hub projection rebuild --scratch /root")
+    code, output = deployed.hub.attempt("collegium hub projection --rebuild --scratch /root")
     assert (code, "--scratch" in output) == (2, True), output
-    assert deployed.cli_json("hub projection rebuild --scratch /tmp")["block"] > 0
+    assert deployed.cli_json("hub projection --rebuild --scratch /tmp")["block"] > 0
 
 
 def test_internet_facing_users_cannot_read_secrets(deployed: Consortium) -> None:
@@ -112,11 +112,11 @@ def test_admitted_networks_flower_key_is_registered_automatically(deployed: Cons
     ).json()["secret"]
     body = statement(secret, domain=domain, flower_key=key.decode())
     assert deployed.request("POST", "/v1/enrolments", json=body).is_success
-    digest = deployed.cli_json("admin enrolment approve 1")["action"]
+    digest = deployed.cli_json("admin approve 1")["action"]
     assert registered(deployed) == 0
     deployed.sign(digest)
     until(lambda: registered(deployed) == 1, WAIT_S, "the Flower key")
-    assert [node["node"] for node in deployed.cli_json("node list")["items"]] == [ACCOUNT]
+    assert [node["node"] for node in deployed.cli_json("api list_nodes")["items"]] == [ACCOUNT]
 
 
 def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
@@ -125,7 +125,10 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     recipient = hub.run(BACKUP_PAGE["key"]).strip()
     hub.run(BACKUP_PAGE["backup"], RECIPIENT=recipient)
     ca_certificate = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
-    deployed.sign(deployed.cli_json(f"node admit --name later --node 0x{'12' * 20} --group 2")["action"])
+    later = "0x" + "12" * 20
+    deployed.sign(
+        deployed.cli_json(f"api admit_node name=later node={later} signer={later} group=2")["action"]
+    )
     rows = deployed.cli_json("audit verify")["rows"]
     until(
         lambda: deployed.cli_json("audit verify")["anchored_rows"] >= rows,
@@ -171,7 +174,12 @@ def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deploye
     )
     deployed.wait_until_ready()
     assert "already running" in deployed.hub.attempt("collegium hub start")[1]
-    markers = (" serve", "collegium hub worker", "-m tier_global.flower.superlink --port", "nginx: master")
+    markers = (
+        "hub start --only api",
+        "hub start --only worker",
+        "-m tier_global.flower.superlink --port",
+        "nginx: master",
+    )
     before = [pid for pid, line in parts(deployed).items() if any(marker in line for marker in markers)]
     assert len(before) == len(markers)
     for pid in before:

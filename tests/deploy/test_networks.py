@@ -60,7 +60,7 @@ def find(pattern: str, output: str) -> str:
 
 
 def find_action(output: str) -> str:
-    return find("council approve (0x[0-9a-f]{64})", output)
+    return find("council sign (0x[0-9a-f]{64})", output)
 
 
 def run_json(machine: Machine, command: str) -> Any:

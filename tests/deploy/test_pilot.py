@@ -112,7 +112,7 @@ def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
 
     at_both(pilot, join)
     output = hub.follow(PAGE["approve the enrolments"], **checks) + hub.follow(PAGE["task"])
-    digests = re.findall("council approve (0x[0-9a-f]{64})", output)
+    digests = re.findall("council sign (0x[0-9a-f]{64})", output)
     hub.follow(PAGE["council signs"], typed="yes\n" * 3, DIGESTS=" ".join(digests))
 
     def approve(machine: Machine) -> None:
@@ -131,7 +131,7 @@ def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
     at_both(pilot, fetch)
     assert PAGE.not_run == set()
     assert PAGE.commands_run <= MAX_STEPS
-    (latest,) = (model for model in run_json(hub, "models list")["items"] if model["is_latest"])
+    (latest,) = (model for model in run_json(hub, "api list_models")["items"] if model["is_latest"])
     for name in HOSPITALS:
         assert file_digest(pilot[name].file("/root/model/adapter.safetensors")) == latest["digest"]
         (dataset,) = run_json(pilot[name], "hospital dataset")["items"]

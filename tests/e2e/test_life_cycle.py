@@ -111,7 +111,7 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         parties = Parties(deployed)
         for hospital in parties.hospitals.values():
             replace_policy(hospital.settings.policy_file, without_grants(hospital.read_policy(), [digest]))
-        parties.hub.run_command("models", "add-template", "--draft", str(template.folder))
+        parties.hub.run_command("submit", "--template", str(template.folder))
         count_records(parties, template.spec.digest)
 
         deployed.create_task()
@@ -157,7 +157,7 @@ def play_further_task(parties: Parties, folder: Path) -> int:
     for member in MEMBERS[:THRESHOLD]:
         (action,) = run_command("council", "list", "--status=waiting")["items"]
         keys = f"--deployment={layout.deployment}", f"--key-file={layout.council_key(member)}"
-        run_command("council", "approve", action["action"], *keys, "--yes")
+        run_command("council", "sign", action["action"], *keys, "--yes")
 
     def find_offer(site: str) -> HospitalTask | None:
         return next((each for each in parties.hospitals[site].list_tasks() if each.task == 2), None)

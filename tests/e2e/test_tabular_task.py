@@ -84,7 +84,7 @@ def check_initial_model(hub: LocalHub, digest: str) -> None:
 
 
 def check_statistics(hub: LocalHub, spec_digest: str) -> None:
-    hub.run_command("models", "add-template", "--draft", str(hub.layout.task))
+    hub.run_command("submit", "--template", str(hub.layout.task))
     command = [BIN / "collegium", "node", "statistics", spec_digest]
     hub.supervisor.run("statistics", [*command, "--config", hub.layout.node_settings("north")], timeout_s=600)
     (reported,) = hub.client.statistics(spec_digest)

@@ -36,7 +36,7 @@ def test_hub(release: str, tmp_path: Path) -> None:
     with patch.dict(os.environ, ports, COLLEGIUM_CONFIG=str(home / "hub.toml")):
         run("hub", "upgrade", "--out", tmp_path / "backup", "--recipient", RECIPIENT)
         with ensure_chain_runs(load_settings()):
-            run("hub", "projection", "check")
+            run("hub", "projection")
     assert saved_states.read_hub_facts(home) == facts
 
 

@@ -116,7 +116,7 @@ class Target:
             try:
                 if (
                     process.environ().get("COLLEGIUM_CONFIG") == str(self.layout.hub_settings)
-                    and process.cmdline()[-1] == "serve"
+                    and process.cmdline()[-1] == "api"
                 ):
                     found.append(process)
             except (psutil.Error, IndexError):

@@ -195,7 +195,7 @@ def test_task_completes_despite_network_partitions(run: Run) -> None:
     assert closed.phase.label == "final"
     assert sum(ended.points.values()) <= ROUND_POINTS
     assert not closed.faults
-    assert run.collegium("hub", "projection", "check")["block"] > 0
+    assert run.collegium("hub", "projection")["block"] > 0
     run.until(lambda: hosts.has_caught_up(host), f"{host} to have caught up")
     run.job.hub.supervisor.check()
     assert not any(RESTARTED in run.node_log(name) for name in NETWORK_NAMES)

@@ -79,10 +79,10 @@ def find_unknown_words(line: str) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("line", "unknown"),
     [
-        ("--profile folder hub projection check --json", []),
-        ("projection check", ["projection"]),
-        ("hub projection repair", ["repair"]),
-        ("hub projection check --quickly=yes", ["--quickly"]),
+        ("--profile folder council treasury fund --json", []),
+        ("treasury fund", ["treasury"]),
+        ("council treasury repair", ["repair"]),
+        ("council treasury fund --quickly=yes", ["--quickly"]),
     ],
 )
 def test_unknown_words_are_found(line: str, unknown: list[str]) -> None:

@@ -1,6 +1,6 @@
 """The run's council: three members, of whom two must sign. No hub process holds their keys.
 
-The run itself does for them what ``collegium council fetch``, ``sign`` and ``submit`` do. It signs only the
+The run itself does for them what ``collegium council sign`` does. It signs only the
 calls that it expects, and ignores any other that the hub presents.
 """
 

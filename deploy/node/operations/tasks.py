@@ -226,7 +226,7 @@ def _leave(node: Node, relay: MessageRelay, progress: Callable[[str], None]) -> 
     audit_result=dict,
     output="{node.config.address} no longer approves any task; you can stop the node. Keep its key: points "
     "and collateral are paid to it. Once your pay has arrived (it is held while a group's owner is "
-    "dismissed), the hub's admin ends the membership with `collegium admin enrolment end`",
+    "dismissed), the hub's admin ends the membership with `collegium api end_enrolment`",
 )
 def revoke_all_tasks(node: Node, relay: MessageRelay) -> Deferred[dict[str, list[int]]]:
     """Leave all unfinished tasks. This fails while the node is selected for an open round."""

@@ -262,5 +262,5 @@ def _parse(kind: type[Body], texts: Iterable[str]) -> list[Body]:
         return list(map(_adapter(KINDS[kind]).validate_json, texts))
     except ValidationError as error:
         raise DatabaseUnavailableError(
-            f"a stored {KINDS[kind]} cannot be read by this version; run `collegium hub projection rebuild`"
+            f"a stored {KINDS[kind]} cannot be read by this version; run `collegium hub projection --rebuild`"
         ) from error

@@ -282,7 +282,7 @@ class GovernanceActionService:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
         if unit.count(ActionRecord, ActionRecord.expiry_unix_s >= chain_unix_s) >= limit:
             raise ConflictError(
-                f"the hub keeps {limit} actions; discard some, or use `collegium council send`"
+                f"the hub keeps {limit} actions; discard some, or submit this one with --payer-key-file"
             )
         if isinstance(action.call, CreateTask):
             min_s = self.deployment.min_phase_s
@@ -396,9 +396,7 @@ def _responses(
 
 def _council(unit: UnitOfWork) -> CouncilState:
     if (council := unit[ProjectionRepository].council()) is None:
-        raise UnavailableError(
-            "the worker has not read who the council is; is `collegium hub worker` running?"
-        )
+        raise UnavailableError("the worker has not read who the council is; see `collegium hub status`")
     return council
 
 

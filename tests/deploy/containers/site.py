@@ -112,7 +112,7 @@ class Hub:
     def execute_action(self, action: str) -> None:
         """Sign a governance action as two members, and wait until it is executed."""
         for member in MEMBERS[:2]:
-            self.cli_json(f"council approve {action} --key-file {member}.key", typed="yes\n")
+            self.cli_json(f"council sign {action} --key-file {member}.key", typed="yes\n")
         until(
             lambda: self.request("GET", f"/v1/governance-actions/{action}").json()["status"] == "executed",
             "the governance action",

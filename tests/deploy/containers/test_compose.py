@@ -81,7 +81,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
 
     shell.run(PAGE["node"].replace("--site", f"--api-port {8120 + number} --site"))
     settle_bridges(shell)
-    hub.execute_action(hub.cli_json(f"admin enrolment approve {number}")["action"])
+    hub.execute_action(hub.cli_json(f"admin approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))

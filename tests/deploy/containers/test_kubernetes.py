@@ -167,13 +167,13 @@ def test_standby_worker_takes_over_when_the_lease_holder_is_killed(site: Site, h
     invite = hub.request("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()
     body = statement(invite["secret"], domain=domain, flower_key=spelled)
     assert hub.request("POST", "/v1/enrolments", json=body).is_success
-    action, killed = hub.cli_json("admin enrolment approve 1")["action"], lease_holder(site)
+    action, killed = hub.cli_json("admin approve 1")["action"], lease_holder(site)
 
     site.shell.run(f"podman kill {rounds_container(killed)}")
     hub.execute_action(action)
 
     assert {killed, lease_holder(site)} == set(WORKERS)
-    assert [node["node"] for node in hub.cli_json("node list")["items"]] == [ACCOUNT]
+    assert [node["node"] for node in hub.cli_json("api list_nodes")["items"]] == [ACCOUNT]
     until(lambda: registered(site) == 1, "the Flower key")
 
 
@@ -196,7 +196,7 @@ def join(site: Site, hub: Hub, name: str, group: int) -> tuple[Pod, Pod]:
     shell.run(PAGE["invite"], GROUP=str(group))
     (hub.folder / f"{name}.invite").rename(folder / "invite")
     node.shell.run(PAGE["node"])
-    hub.execute_action(hub.cli_json(f"admin enrolment approve {group}")["action"])
+    hub.execute_action(hub.cli_json(f"admin approve {group}")["action"])
     node.shell.run(PAGE["invite the hospital"])
     hospital.shell.run(PAGE["hospital"])
     return node, hospital

@@ -131,7 +131,9 @@ def run_command(environment: dict[str, str], *arguments: str) -> Any:
 
 def start(environment: dict[str, str], folder: Path, name: str) -> subprocess.Popen[bytes]:
     log = (folder / f"{name}.log").open("ab")
-    return subprocess.Popen([COLLEGIUM, "hub", name], env=environment, stdout=log, stderr=log)
+    return subprocess.Popen(
+        [COLLEGIUM, "hub", "start", "--only", name], env=environment, stdout=log, stderr=log
+    )
 
 
 def write_key(path: Path, chain: Anvil) -> str:
@@ -159,7 +161,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
         # This test coordinates the rounds itself.
         written = (tmp_path / "hub.toml").read_text()
         (tmp_path / "hub.toml").write_text(written.replace("\nflower_home =", "\n#flower_home ="))
-        server = start(environment, tmp_path, "serve")
+        server = start(environment, tmp_path, "api")
         worker = start(environment, tmp_path, "worker")
         token = (tmp_path / "tokens" / "admin").read_text().strip()
         deployment = Deployment.parse((tmp_path / "deployment.json").read_bytes())
@@ -276,4 +278,7 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     assert finished["status"] == "finished"
     credited = sum(line["points"] for state in (first, second) for line in state["points"])
     assert sum(finished["points"].values()) == credited > 0
-    assert hub.command("task", "rounds", "watch", "--task", str(task))["rounds"][1]["phase"] == "final"
+    status = hub.command("hub", "status")
+    assert (status["running"]["api"], status["running"]["worker"], status["not_ready"]) == (True, True, [])
+    assert task in [each["task"] for each in status["tasks"]]
+    assert hub.command("task", "watch", "--task", str(task))["rounds"][1]["phase"] == "final"

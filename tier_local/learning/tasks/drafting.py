@@ -256,17 +256,6 @@ def draft(
     return task
 
 
-def draft_template(model: str, model_cache: Path) -> Task:
-    """Return a chat task for a language model without any data, from which a hub drafts other tasks.
-
-    It has the learning rate for classification, which the hub lowers for a task on free text.
-    """
-    source, folder = models.fetch_for_draft(model, model_cache)
-    settings = {"name": "template", "model": str(source), "data": {}}
-    request = DraftRequest(settings, (), {}, folder, freeze_a=False, warn=logger.warning)
-    return Task(merge_settings(settings, load_drafter(DEFAULT_KIND, folder, None)(request)), model_cache)
-
-
 def _choose_epsilon(
     private: bool | None, epsilon: float | None, delta: float | None, *, is_from_scratch: bool
 ) -> float | None:

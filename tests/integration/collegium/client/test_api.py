@@ -255,18 +255,18 @@ def test_artifact_commands(rig: Rig, url: str, tmp_path: Path) -> None:
 
     def collegium(*arguments: str) -> tuple[int, Any]:
         options = ["--url", url, "--token-file", str(token), "--json"]
-        done = CliRunner().invoke(app, ["task", "artifacts", *arguments, *options])
+        done = CliRunner().invoke(app, ["api", *arguments, *options])
         envelope = json.loads(done.stdout)
         return done.exit_code, envelope.get("data") or envelope["error"]["code"]
 
     digest, out = sha256_digest(DATA[5:]), tmp_path / "out"
-    assert collegium("put", "--file", str(file)) == (ExitCode.OK, {"digest": digest})
-    assert collegium("get", "--digest", digest, "--out", str(out))[0] == ExitCode.OK
+    assert collegium("put_artifact", "--input", str(file)) == (ExitCode.OK, {"digest": digest})
+    assert collegium("get_artifact", f"digest={digest}", "--out", str(out))[0] == ExitCode.OK
     assert out.read_bytes() == DATA[5:]
-    assert collegium("get", "--digest", sha256_digest(b"?"), "--out", str(out)) == (
+    assert collegium("get_artifact", f"digest={sha256_digest(b'?')}", "--out", str(out)) == (
         ExitCode.BAD_INPUT,
         "not_found",
     )
-    assert collegium("put", "--file", str(tmp_path / "none")) == (ExitCode.BAD_INPUT, "bad_file")
+    assert collegium("put_artifact", "--input", str(tmp_path / "none")) == (ExitCode.BAD_INPUT, "bad_file")
     token.write_text("line\nline")
-    assert collegium("put", "--file", str(file)) == (ExitCode.BAD_INPUT, "bad_token_file")
+    assert collegium("put_artifact", "--input", str(file)) == (ExitCode.BAD_INPUT, "bad_token_file")

@@ -37,7 +37,7 @@ def eventually(condition: Callable[[], bool]) -> None:
 
 
 class Hub:
-    """A ``collegium hub serve`` process that can be killed and restarted on the same port."""
+    """A ``collegium hub start --only api`` process that can be killed and restarted on the same port."""
 
     def __init__(self, folder: Path) -> None:
         self.database_url = new_database(folder)
@@ -58,7 +58,7 @@ class Hub:
     def start(self) -> None:
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
-                [COLLEGIUM, "hub", "serve"], env=self._environment, stdout=log, stderr=log
+                [COLLEGIUM, "hub", "start", "--only=api"], env=self._environment, stdout=log, stderr=log
             )
         eventually(self._is_up)
 

@@ -4,6 +4,7 @@ Each command prints one JSON envelope, exits with the code for its outcome and s
 """
 
 import json
+import re
 import stat
 import time
 from collections.abc import Iterator
@@ -16,9 +17,11 @@ import pytest
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
+from collegium.client.api import Client
 from collegium.common.cli.exit_codes import ExitCode
-from collegium.common.hub_errors import HubRejectedError
+from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from contracts.digests import sha256_digest
+from orchestrator.cli.api import fetch_operations
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
@@ -116,8 +119,7 @@ def test_token_lifecycle(rig: Rig, runner: CommandRunner, tmp_path: Path) -> Non
     out = tmp_path / "export.token"
     create = (
         "admin",
-        "tokens",
-        "create",
+        "create-token",
         "--name",
         "export",
         "--role",
@@ -138,33 +140,31 @@ def test_token_lifecycle(rig: Rig, runner: CommandRunner, tmp_path: Path) -> Non
     secret = runner.written(out)
     assert get_status(runner.url, secret) == 200
 
-    code, listed = runner.as_holder(admin, "admin", "tokens", "list")
+    code, listed = runner.as_holder(admin, "api", "list_tokens")
     assert code == ExitCode.OK
     assert {item["name"] for item in listed["items"]} >= {"admin", "auditor", "coordinator", "export"}
     assert all("secret" not in item for item in listed["items"])
 
     rotated = tmp_path / "rotated.token"
-    rotate = ("admin", "tokens", "rotate", "--out", str(rotated))
-    code, again = runner.as_holder(admin, *rotate, "--token", str(made["token"]))
+    rotate = ("api", "rotate_token", "--out", str(rotated))
+    code, again = runner.as_holder(admin, *rotate, f"token={made['token']}")
     assert (code, again["token"]) == (ExitCode.OK, made["token"])
     new_secret = runner.written(rotated)
     assert (get_status(runner.url, secret), get_status(runner.url, new_secret)) == (401, 200)
 
-    assert runner.as_holder(admin, "admin", "tokens", "revoke", "--token", str(made["token"])) == (
-        ExitCode.OK,
-        {"token": made["token"]},
-    )
+    assert runner.as_holder(admin, "api", "revoke_token", f"token={made['token']}") == (ExitCode.OK, {})
     assert get_status(runner.url, new_secret) == 401
-    assert runner.as_holder(rotated, "admin", "tokens", "list") == (ExitCode.REFUSED, "unauthenticated")
+    assert runner.as_holder(rotated, "api", "list_tokens") == (ExitCode.REFUSED, "unauthenticated")
 
 
 def test_caller_rotates_its_own_token(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     auditor = runner.token_file("auditor", bearer(rig.auditor))
-    code, _ = runner.as_holder(auditor, "admin", "tokens", "rotate", "--out", str(auditor))
+    own = runner.as_holder(auditor, "api", "get_current_token")[1]["token"]
+    code, _ = runner.as_holder(auditor, "api", "rotate_token", f"token={own}", "--out", str(auditor))
     assert code == ExitCode.OK
     assert get_status(runner.url, bearer(rig.auditor)) == 401
     assert get_status(runner.url, runner.written(auditor)) == 200
-    assert runner.as_holder(auditor, "admin", "tokens", "list")[0] == ExitCode.OK
+    assert runner.as_holder(auditor, "api", "list_tokens")[0] == ExitCode.OK
 
 
 def test_refused_request_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
@@ -173,26 +173,87 @@ def test_refused_request_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_pat
         runner.token_file("admin", bearer(rig.admin)),
     )
     out = tmp_path / "new.token"
-    create = ("admin", "tokens", "create", "--name", "x", "--out", str(out), "--role")
+    create = ("admin", "create-token", "--name", "x", "--out", str(out), "--role")
     assert runner.as_holder(auditor, *create, "admin") == (ExitCode.REFUSED, "not_allowed")
     assert runner.as_holder(admin, *create, "emperor") == (ExitCode.BAD_INPUT, "invalid_request")
     assert runner.as_holder(admin, *create, "operator") == (ExitCode.BAD_INPUT, "unprocessable")
-    assert runner.as_holder(admin, "admin", "tokens", "revoke", "--token", "99")[0] == ExitCode.BAD_INPUT
+    assert runner.as_holder(admin, "api", "revoke_token", "token=99")[0] == ExitCode.BAD_INPUT
     assert not out.exists()
     (tmp_path / "file").write_text("no folder")
-    nowhere = ("admin", "tokens", "rotate", "--token", "1", "--out", str(tmp_path / "file" / "token"))
+    nowhere = ("api", "rotate_token", "token=1", "--out", str(tmp_path / "file" / "token"))
     assert runner.as_holder(admin, *nowhere) == (ExitCode.BAD_INPUT, "bad_file")
     assert get_status(runner.url, bearer(rig.admin)) == 200, "nothing was replaced that could not be kept"
-    assert runner.as_holder(tmp_path / "none", "admin", "tokens", "list") == (
+    assert runner.as_holder(tmp_path / "none", "api", "list_tokens") == (
         ExitCode.BAD_INPUT,
         "bad_token_file",
     )
 
 
+def test_api_lists_operations_and_refuses_wrong_requests(rig: Rig, runner: CommandRunner) -> None:
+    admin, node = runner.token_file("admin", bearer(rig.admin)), NODE.address
+    listed = {each["operation"]: each["fields"] for each in runner.as_holder(admin, "api")[1]["items"]}
+    assert (listed["pause_task"], "follow_events" in listed) == (["task", "If-Match"], False)
+    tokens = rig.get("/v1/tokens")
+    for words, code in (
+        ("list_node", "unknown_operation"),
+        ("list_nodes colour=blue", "unknown_field"),
+        ("get_task task", "unknown_field"),
+        ("get_task", "missing_field"),
+        ("get_task task=..", "invalid_request"),
+        (f"admit_node node={node} signer={node} name=a group=one", "bad_field"),
+        (f"get_node node=0x{node[2:].swapcase()}", "bad_address"),
+        ("create_token name=a role=auditor", "bad_usage"),
+        ("export_audit_log", "bad_usage"),
+    ):
+        assert runner.as_holder(admin, "api", *words.split()) == (ExitCode.BAD_INPUT, code), words
+    assert len(rig.get("/v1/tokens")["items"]) == len(tokens["items"])
+
+
+def test_api_types_its_fields_and_reads_all_pages(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
+    admin, out, body = (
+        runner.token_file("admin", bearer(rig.admin)),
+        tmp_path / "new.token",
+        tmp_path / "body",
+    )
+    body.write_text(json.dumps({"name": "replaced", "role": "auditor"}))
+    fields = ("name=7", "ttl_s=3600", 'operations=["describe", "list_tasks"]', "--input", str(body))
+    _, made = runner.as_holder(admin, "api", "create_token", *fields, "--out", str(out))
+    assert (made["name"], made["expires_unix_s"] - made["created_unix_s"]) == ("7", 3600)
+    runner.written(out)
+    assert runner.as_holder(out, "api", "list_tasks") == (ExitCode.OK, {"items": []})
+    assert runner.as_holder(out, "api", "list_nodes") == (ExitCode.REFUSED, "not_allowed")
+
+    for number in range(51):
+        rig.app.state.services[SessionService].open(Principal(str(number), "auditor", rig.clock.unix_s + 60))
+    assert len(runner.as_holder(admin, "api", "list_sessions")[1]["items"]) == 51
+    _, page = runner.as_holder(admin, "api", "list_sessions", "limit=2")
+    assert (len(page["items"]), bool(page["next_cursor"])) == (2, True)
+    assert runner.as_holder(admin, "api", "get_metrics", "--out", str(tmp_path / "metrics"))[0] == ExitCode.OK
+
+
+def test_api_sends_a_precondition(rig: Rig, runner: CommandRunner) -> None:
+    admin = runner.token_file("admin", bearer(rig.admin))
+    rig.start_task()
+    hub = ("--url", runner.url, "--token-file", str(admin))
+    headers = CliRunner().invoke(app, ["api", "get_task", "task=1", "--include", *hub]).stderr
+    (etag,) = re.findall("^etag: (.*)$", headers, re.MULTILINE)
+    pause = ("api", "pause_task", "task=1")
+    assert runner.as_holder(admin, *pause, 'If-Match="stale"') == (ExitCode.REFUSED, "precondition_failed")
+    assert runner.as_holder(admin, *pause, f"If-Match={etag}")[1]["status"] == "waiting"
+
+
+@pytest.mark.parametrize("path", ["https://elsewhere.test/x", "//elsewhere.test/x"])
+def test_api_never_follows_a_description_to_another_host(path: str) -> None:
+    operation = {"operationId": "list_nodes", "summary": "", "responses": {"204": {}}}
+    transport = httpx.MockTransport(lambda _: httpx.Response(200, json={"paths": {path: {"get": operation}}}))
+    with pytest.raises(HubUnavailableError):
+        fetch_operations(Client("https://hub.test", "token", transport=transport))
+
+
 def test_a_round_is_watched_to_its_end(rig: Rig, runner: CommandRunner) -> None:
     rig.start_task()
     auditor = runner.token_file("auditor", bearer(rig.auditor))
-    watch = ("task", "rounds", "watch", "--task", "1", "--url", runner.url, "--token-file", str(auditor))
+    watch = ("task", "watch", "--task", "1", "--url", runner.url, "--token-file", str(auditor))
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(CliRunner().invoke, app, [*watch, "--round", "1", "--json"])
         subscribers = rig.app.state.services[EventFeed]
@@ -208,11 +269,11 @@ def test_a_round_is_watched_to_its_end(rig: Rig, runner: CommandRunner) -> None:
     rig.round_in("training", 2)
     rig.sign_action(rig.post("/v1/tasks/1/pause", {}))
     rig.round_in("aborted", 2)
-    assert runner.as_holder(auditor, "task", "rounds", "watch", "--task", "1", "--round", "2") == (
+    assert runner.as_holder(auditor, "task", "watch", "--task", "1", "--round", "2") == (
         ExitCode.FAILED,
         "not_final",
     )
-    assert runner.as_holder(auditor, "task", "rounds", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
+    assert runner.as_holder(auditor, "task", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
 
 
 def test_unreachable_hub_and_wait_timeout(
@@ -221,16 +282,20 @@ def test_unreachable_hub_and_wait_timeout(
     admin = runner.token_file("admin", bearer(rig.admin))
     rig.execute_create_task()
     rig.step_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
-    watch = ("task", "rounds", "watch", "--task", "1", "--timeout-s", "0.5")
+    watch = ("task", "watch", "--task", "1", "--timeout-s", "0.5")
     assert runner.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
     # No council member signs.
-    assert runner.as_holder(admin, "task", "pause", "--task", "1", "--wait", "--timeout-s", "0.5") == (
+    digest = runner.as_holder(admin, "api", "pause_task", "task=1")[1]["action"]
+    (file := runner.folder / "action.json").write_text(
+        json.dumps(rig.get(f"/v1/governance-actions/{digest}")["file"])
+    )
+    assert runner.as_holder(admin, "council", "submit", str(file), "--wait", "--timeout-s", "0.5") == (
         ExitCode.TIMED_OUT,
         "timed_out",
     )
     monkeypatch.setattr("collegium.client.session.MAX_ATTEMPTS", 1)
     runner.url = "http://127.0.0.1:9"
-    assert runner.as_holder(admin, "admin", "tokens", "list") == (ExitCode.FAILED, "unreachable")
+    assert runner.as_holder(admin, "api", "list_tokens") == (ExitCode.FAILED, "unreachable")
 
 
 @pytest.fixture
@@ -275,7 +340,7 @@ def test_a_node_signs_in(rig: Rig, runner: CommandRunner, node_config: Path, tmp
     )
     assert runner.run(*login) == (ExitCode.OK, {"node": NODE.address, "file": str(out)})
     runner.written(out)
-    code, listed = runner.as_holder(out, "admin", "tokens", "list")
+    code, listed = runner.as_holder(out, "api", "list_tokens")
     assert code == ExitCode.OK
     assert {item["node"] for item in listed["items"]} == {NODE.address}
 
@@ -300,13 +365,13 @@ def test_browser_session_is_revoked_immediately(rig: Rig, runner: CommandRunner)
         runner.token_file(name, bearer(client))
         for name, client in (("admin", rig.admin), ("auditor", rig.auditor))
     )
-    code, listed = runner.as_holder(auditor, "admin", "sessions", "list")
+    code, listed = runner.as_holder(auditor, "api", "list_sessions")
     assert (code, [item["name"] for item in listed["items"]]) == (ExitCode.OK, ["ada (SSO)", "bob (SSO)"])
-    number = str(listed["items"][0]["session"])
-    assert runner.as_holder(auditor, "admin", "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
-    assert runner.as_holder(admin, "admin", "sessions", "end", "--session", number)[0] == ExitCode.OK
+    session = f"session={listed['items'][0]['session']}"
+    assert runner.as_holder(auditor, "api", "end_session", session)[0] == ExitCode.REFUSED
+    assert runner.as_holder(admin, "api", "end_session", session)[0] == ExitCode.OK
     assert [sessions.authenticate(secret) is None for secret in secrets] == [True, False]
-    assert runner.as_holder(admin, "admin", "sessions", "end", "--session", number) == (
+    assert runner.as_holder(admin, "api", "end_session", session) == (
         ExitCode.BAD_INPUT,
         "not_found",
     )

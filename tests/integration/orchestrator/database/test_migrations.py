@@ -53,9 +53,7 @@ def test_a_database_of_an_unknown_revision_is_refused(
     engine.dispose()
     with pytest.raises(UnknownSchemaError, match=advice):
         migrate(url)
-    done = CliRunner().invoke(
-        app, ["hub", "projection", "check", "--json"], env={"COLLEGIUM_DATABASE_URL": url}
-    )
+    done = CliRunner().invoke(app, ["hub", "projection", "--json"], env={"COLLEGIUM_DATABASE_URL": url})
     error = json.loads(done.stdout)["error"]
     assert (done.exit_code, error["code"]) == (2, "unknown_schema")
     assert advice in error["message"]

@@ -131,7 +131,7 @@ def test_incompatible_document_error_names_the_rebuild_command(database: SqlData
         (row,) = unit[ProjectionRepository].rows()
         unit[ProjectionRepository].replace([replace(row, values={**row.values, "body": "{}"})])
     with (
-        pytest.raises(DatabaseUnavailableError, match="collegium hub projection rebuild"),
+        pytest.raises(DatabaseUnavailableError, match="collegium hub projection --rebuild"),
         database.read() as unit,
     ):
         unit[ProjectionRepository].nodes()

@@ -283,9 +283,7 @@ def run_hub_command(url: str, rig: Rig, folder: Path, *arguments: str) -> Result
     """Run one of the council's CLI commands."""
     token = folder / "admin-token"
     token.write_text(rig.admin.headers["Authorization"].removeprefix("Bearer "))
-    return run.invoke(
-        hub_app, ["admin", "enrolment", *arguments, "--url", url, "--token-file", str(token), "--json"]
-    )
+    return run.invoke(hub_app, [*arguments, "--url", url, "--token-file", str(token), "--json"])
 
 
 @pytest.mark.slow
@@ -299,7 +297,17 @@ def test_enrolment_through_the_hub_and_node_commands(
     monkeypatch.setattr("deploy.node.setup.describe_council", lambda *_: "the council")
     node, invite_file = tmp_path / "node", tmp_path / "invite"
     invited = run_hub_command(
-        hub_url, rig, tmp_path, "invite", "--name", "aurora", "--group", "1", "--out", str(invite_file)
+        hub_url,
+        rig,
+        tmp_path,
+        "admin",
+        "invite",
+        "--name",
+        "aurora",
+        "--group",
+        "1",
+        "--out",
+        str(invite_file),
     )
     assert invited.exit_code == 0, invited.output
     invite = Invite.parse(invite_file.read_text())
@@ -331,16 +339,18 @@ def test_enrolment_through_the_hub_and_node_commands(
     assert (kept["node"], kept["signer"], kept["flower_key"]) == (account, account, flower_key)
     assert kept["certificate"] == "0x" + fingerprint.strip().replace(":", "").lower()
 
-    listed = run_hub_command(hub_url, rig, tmp_path, "list")
+    listed = run_hub_command(hub_url, rig, tmp_path, "api", "list_enrolments")
     assert json.loads(listed.stdout)["data"]["items"][0]["status"] == "pending"
-    approved = run_hub_command(hub_url, rig, tmp_path, "approve", "1")
+    approved = run_hub_command(hub_url, rig, tmp_path, "admin", "approve", "1")
     rig.sign_action(json.loads(approved.stdout)["data"])
     rig.step_until(lambda: rig.get("/v1/nodes")["items"])
-    refused = run_hub_command(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
+    refused = run_hub_command(
+        hub_url, rig, tmp_path, "api", "refuse_enrolment", "enrolment=1", "reason=too late"
+    )
     assert refused.exit_code == 3
 
     again = run_hub_command(
-        hub_url, rig, tmp_path, "invite", "--name", "b", "--group", "1", "--out", str(invite_file)
+        hub_url, rig, tmp_path, "admin", "invite", "--name", "b", "--group", "1", "--out", str(invite_file)
     )
     assert again.exit_code == 2
     assert Invite.parse(invite_file.read_text()) == invite
@@ -356,4 +366,4 @@ def test_enrolment_through_the_hub_and_node_commands(
     anew = run.invoke(node_app, [*init, str(tmp_path / "second"), "--folder", str(tmp_path / "anew")])
     assert json.loads(anew.stdout)["data"]["enrolment"] == 2
     assert run_hub_command(hub_url, rig, tmp_path, "end", "2").exit_code == 3
-    assert run_hub_command(hub_url, rig, tmp_path, "approve", "2").exit_code == 0
+    assert run_hub_command(hub_url, rig, tmp_path, "admin", "approve", "2").exit_code == 0

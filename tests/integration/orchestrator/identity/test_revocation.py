@@ -174,13 +174,13 @@ def test_token_revoked_with_its_rotator_also_revokes_its_earlier_descendants(hub
     assert hub.count_valid(unrelated) == 1
 
 
-@pytest.mark.parametrize("command", ["serve", "worker"])
-def test_no_hub_component_starts_after_an_incomplete_restore(tmp_path: Path, command: str) -> None:
+@pytest.mark.parametrize("component", ["api", "worker"])
+def test_no_hub_component_starts_after_an_incomplete_restore(tmp_path: Path, component: str) -> None:
     (tmp_path / "restoring").touch()
     (config := tmp_path / "hub.toml").write_text(
         f'schema = "{HUB_SETTINGS.tag}"\nstate_folder = "{tmp_path}"'
     )
-    result = CliRunner().invoke(app, ["hub", command, "--config", str(config)])
+    result = CliRunner().invoke(app, ["hub", "start", "--only", component, "--config", str(config)])
     assert (result.exit_code, "collegium hub restore" in result.stderr) == (2, True)
 
 

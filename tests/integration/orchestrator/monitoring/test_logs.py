@@ -116,13 +116,16 @@ def test_requeued_intent_takes_the_new_correlation_id(rig: Rig) -> None:
 
 
 class Process:
-    """``collegium hub serve`` or ``collegium hub worker`` with its log."""
+    """The hub's API or worker, with its log."""
 
-    def __init__(self, folder: Path, command: str, environment: dict[str, str]) -> None:
-        self.log = folder / f"{command}.log"
+    def __init__(self, folder: Path, component: str, environment: dict[str, str]) -> None:
+        self.log = folder / f"{component}.log"
         with self.log.open("wb") as output:
             self.process = subprocess.Popen(
-                [COLLEGIUM, "hub", command], env=os.environ | environment, stdout=output, stderr=output
+                [COLLEGIUM, "hub", "start", "--only", component],
+                env=os.environ | environment,
+                stdout=output,
+                stderr=output,
             )
 
     def eventually(self, condition: Callable[[], object]) -> None:
@@ -156,7 +159,7 @@ def test_processes_log_json_without_secrets(tmp_path: Path) -> None:
     database = connect_database(environment["COLLEGIUM_DATABASE_URL"])
     token = TokenService(database, ClockDouble()).issue("admin", "planted")
     database.close()
-    server = Process(tmp_path, "serve", environment)
+    server = Process(tmp_path, "api", environment)
     worker = Process(tmp_path, "worker", environment)
     try:
         url = f"http://127.0.0.1:{port}"

@@ -99,9 +99,9 @@ def test_the_commands_fetch_bundle_and_log(rig: Rig, tmp_path: Path, monkeypatch
 
     monkeypatch.setattr(Client, "__init__", signed_in)
     (tmp_path / "token").write_text("token")
-    assert run("task", "evidence", "--task", 1, "--out", tmp_path / "one.zip") == 0
-    assert run("task", "evidence", "--task", 2, "--out", tmp_path / "two.zip") == 2
-    assert run("audit", "export", "--out", tmp_path / "log") == run("audit", "verify") == 0
+    assert run("api", "export_evidence", "task=1", "--out", tmp_path / "one.zip") == 0
+    assert run("api", "export_evidence", "task=2", "--out", tmp_path / "two.zip") == 2
+    assert run("api", "export_audit_log", "--out", tmp_path / "log") == run("audit", "verify") == 0
     assert {file.name for file in tmp_path.iterdir()} == {"token", "one.zip", "log"}
     with zipfile.ZipFile(tmp_path / "one.zip") as bundle:
         assert bundle.read(evidence.AUDIT_LOG) == (tmp_path / "log").read_bytes()

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.common.hub_errors import HubRejectedError
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.statistics import MAX_RISK_BINS, CohortStatistics, NetworkValidation, RiskBin
-from orchestrator.cli import models as commands
 from orchestrator.models.validation import REPORT_BURST
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
@@ -41,9 +41,9 @@ def test_the_latest_reports_add_up_and_come_with_their_model(
     monkeypatch.setattr("collegium.client.api.Client", lambda *_: client)
     (token := tmp_path / "token").write_text("unused")
 
-    def run_command(name: str, out: Path) -> None:
-        options = ["--task=1", f"--out={out}", "--url=https://hub.test", f"--token-file={token}"]
-        result = CliRunner().invoke(commands.app, [name, *options])
+    def run_command(out: Path, *words: str) -> None:
+        options = [f"--out={out}", "--url=https://hub.test", f"--token-file={token}"]
+        result = CliRunner().invoke(app, [*words, *options])
         assert result.exit_code == 0, result.output
 
     assert client.validation(1) is None
@@ -56,15 +56,15 @@ def test_the_latest_reports_add_up_and_come_with_their_model(
     assert len(rig.get("/v1/audit?operation=report_validation")["items"]) == 3
     assert "recalibrated" in rig.get(f"/v1/models/{expected.model_digest}")["limits"]
     assert VALIDATION_FILE in client.model_card(expected.model_digest)
-    run_command("download", folder)
+    run_command(folder, "task", "download", "--task=1")
     assert Validation.model_validate_json((folder / VALIDATION_FILE).read_bytes()) == expected
-    run_command("report", tmp_path / "report.html")
+    run_command(tmp_path / "report.html", "api", "get_study_report", "task=1")
     for text in (expected.model_digest, names[NETWORKS[2].address], "collegium verify --task 1 "):
         assert text in (tmp_path / "report.html").read_text()
 
     rig.play_round(2)
     assert (client.validation(1), client.validation(1, expected.model_digest)) == (None, expected)
-    run_command("download", folder)
+    run_command(folder, "task", "download", "--task=1")
     assert {each.name for each in folder.iterdir()} == {"task.json", "adapter.safetensors"}
 
 

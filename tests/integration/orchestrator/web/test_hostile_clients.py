@@ -34,7 +34,7 @@ SLOW_UPLOADS = 45
 
 @dataclass
 class Server:
-    """``collegium hub serve`` as a process of its own."""
+    """``collegium hub start --only api`` as a process of its own."""
 
     process: subprocess.Popen[bytes]
     anonymous: httpx.Client
@@ -75,7 +75,9 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     url = f"http://127.0.0.1:{port}"
     with (
         (folder / "serve.log").open("wb") as log,
-        subprocess.Popen([COLLEGIUM, "hub", "serve"], env=environment, stdout=log, stderr=log) as process,
+        subprocess.Popen(
+            [COLLEGIUM, "hub", "start", "--only=api"], env=environment, stdout=log, stderr=log
+        ) as process,
         httpx.Client(base_url=url, timeout=DEADLINE_S) as anonymous,
         httpx.Client(
             base_url=url, timeout=DEADLINE_S, headers={"Authorization": f"Bearer {token}"}

@@ -23,7 +23,7 @@ from orchestrator.migrations.migrate import migrate
 runner = CliRunner()
 
 example = typer.Typer()
-node_commands = typer.Typer()
+task_commands = typer.Typer()
 
 
 @example.command()
@@ -32,14 +32,14 @@ def only(number: int = 1) -> None:
     typer.echo(f"number {number}")
 
 
-@node_commands.command("sign")
+@task_commands.command("sign")
 def sign() -> None:
-    """A node command from another package."""
+    """A task command from another package."""
     typer.echo("signed")
 
 
-@node_commands.command("admit")
-def other_admit() -> None:
+@task_commands.command("watch")
+def other_watch() -> None:
     """A plugin command whose name collides with the built-in one."""
     typer.echo("hidden")
 
@@ -56,16 +56,16 @@ def other_packages(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setitem(sys.modules, "commands_of_tests", sys.modules[__name__])
     entries = (
         Recorded("example", "commands_of_tests:example", plugins.ENTRY_POINT_GROUP),
-        Recorded("node", "orchestrator.cli.node:app", plugins.ENTRY_POINT_GROUP),
+        Recorded("task", "orchestrator.cli.task:app", plugins.ENTRY_POINT_GROUP),
         Recorded("hub", "package_that_is_absent.cli:app", plugins.ENTRY_POINT_GROUP),
-        Recorded("node.plugin", "commands_of_tests:node_commands", plugins.ENTRY_POINT_GROUP),
+        Recorded("task.plugin", "commands_of_tests:task_commands", plugins.ENTRY_POINT_GROUP),
         Recorded("absent", "package_that_is_absent.cli:app", plugins.ENTRY_POINT_GROUP),
     )
     monkeypatch.setattr(plugins, "entry_points", lambda group: entries)
     return loaded
 
 
-@pytest.mark.parametrize("words", ["verfy", "task lst", "admin enrolment invit"])
+@pytest.mark.parametrize("words", ["verfy", "task lst", "council treasury fnd"])
 def test_mistyped_command_gets_one_suggestion(words: str) -> None:
     result = runner.invoke(app, words.split(), env={"COLUMNS": "200"})
     assert result.exit_code == ExitCode.BAD_INPUT
@@ -75,7 +75,7 @@ def test_mistyped_command_gets_one_suggestion(words: str) -> None:
 def test_help_lists_other_packages_without_loading_them(other_packages: list[str]) -> None:
     shown = runner.invoke(app, ["--help"])
     assert shown.exit_code == 0
-    for name in ("node", "hub", "example", "absent"):
+    for name in ("task", "hub", "example", "absent"):
         assert name in shown.stdout
     assert other_packages == []
 
@@ -87,12 +87,12 @@ def test_a_command_of_another_package_runs(other_packages: list[str]) -> None:
 
 
 def test_plugin_and_builtin_commands_share_a_group(other_packages: list[str]) -> None:
-    assert runner.invoke(app, ["node", "sign"]).stdout == "signed\n"
-    shown = runner.invoke(app, ["node", "--help"]).stdout
+    assert runner.invoke(app, ["task", "sign"]).stdout == "signed\n"
+    shown = runner.invoke(app, ["task", "--help"]).stdout
     assert "sign" in shown
-    assert "admit" in shown
-    own = runner.invoke(app, ["node", "admit", "--help"])
-    assert "--group" in own.stdout
+    assert "watch" in shown
+    own = runner.invoke(app, ["task", "watch", "--help"])
+    assert "--round" in own.stdout
 
 
 def test_command_of_an_uninstalled_package_fails(other_packages: list[str]) -> None:
@@ -109,7 +109,7 @@ def test_a_missing_extra_is_named(other_packages: list[str]) -> None:
 
 def test_a_missing_extra_is_named_when_a_command_imports_it_late(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvicorn", None)
-    done = runner.invoke(app, ["hub", "serve"])
+    done = runner.invoke(app, ["hub", "start", "--only=api"])
     assert done.exit_code == ExitCode.FAILED
     assert "collegium[hub]" in done.stderr
 
@@ -143,7 +143,7 @@ def test_version_option_prints_the_package_version() -> None:
 
 def test_an_unknown_command_is_bad_usage(other_packages: list[str]) -> None:
     assert runner.invoke(app, ["nothing"]).exit_code == ExitCode.BAD_INPUT
-    assert runner.invoke(app, ["node", "nothing"]).exit_code == ExitCode.BAD_INPUT
+    assert runner.invoke(app, ["task", "nothing"]).exit_code == ExitCode.BAD_INPUT
 
 
 def test_results_go_to_stdout_as_text_or_as_one_envelope(tmp_path: Path) -> None:
@@ -177,9 +177,9 @@ def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "expected"),
     [
-        (["node", "list"], "no_hub", "--url and --token-file"),
+        (["api", "list_nodes"], "no_hub", "--url and --token-file"),
         (
-            ["task", "rounds", "watch", "--task", "1", "--url", "http://127.0.0.1:9", "--token-file", "no"],
+            ["task", "watch", "--task", "1", "--url", "http://127.0.0.1:9", "--token-file", "no"],
             "bad_token_file",
             "no",
         ),
@@ -209,7 +209,15 @@ def test_unreachable_hub_is_reported(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("collegium_x")
     done = runner.invoke(
         app,
-        ["node", "list", "--url", "http://127.0.0.1:9", "--token-file", str(tmp_path / "token"), "--json"],
+        [
+            "api",
+            "list_nodes",
+            "--url",
+            "http://127.0.0.1:9",
+            "--token-file",
+            str(tmp_path / "token"),
+            "--json",
+        ],
     )
     assert done.exit_code == ExitCode.FAILED
     assert json.loads(done.stdout)["error"]["code"] == "unreachable"
@@ -221,13 +229,13 @@ def test_daemons_name_their_missing_settings(monkeypatch: pytest.MonkeyPatch, tm
     monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", str(tmp_path / "none.json"))
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
 
-    def error_output(command: str) -> str:
-        done = runner.invoke(app, ["hub", command])
+    def error_output(component: str) -> str:
+        done = runner.invoke(app, ["hub", "start", "--only", component])
         assert done.exit_code == ExitCode.BAD_INPUT
         return done.stderr
 
     assert "collegium hub upgrade" in error_output("worker")
-    assert "COLLEGIUM_DEPLOYMENT_FILE" in error_output("serve")
+    assert "COLLEGIUM_DEPLOYMENT_FILE" in error_output("api")
     migrate(f"sqlite:///{tmp_path}/hub.sqlite3")
     assert "COLLEGIUM_DEPLOYMENT_FILE" in error_output("worker")
 
@@ -250,7 +258,7 @@ def test_commands_that_several_roles_share_load_without_any_extra() -> None:
     code = (
         f"import sys; sys.modules.update(dict.fromkeys({optional}))\n"
         "from collegium.cli.plugins import load_command\n"
-        "for name in ('node', 'task', 'draft', 'council', 'audit', 'models', 'admin'): load_command(name)"
+        "for name in ('node', 'task', 'draft', 'council', 'audit', 'api', 'admin'): load_command(name)"
     )
     subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
 
