@@ -267,7 +267,7 @@ class Client(Session):
         ).text
 
     def task_templates(self) -> Iterator[TaskTemplateResponse]:
-        """List the task templates, which determine the base models that a draft task can use."""
+        """List the task templates, from which an admin can create tasks."""
         return self._list(TaskTemplateResponse, "/v1/task-templates")
 
     def put_task_template(self, spec_digest: str) -> TaskTemplateResponse:

@@ -29,7 +29,6 @@ from orchestrator.cli.inputs import read_deployment_file
 from orchestrator.cli.projection import check_projection
 from orchestrator.cli.server import (
     ConfigOption,
-    audit_local_operation,
     load_hub_settings,
     require_schema,
     serve_api,
@@ -227,8 +226,6 @@ def start(
 
 
 app.add_typer(build_maintenance_app("hub", "deploy.hub.maintenance_commands", translate_errors))
-
-
 app.result_command("projection")(check_projection)
 
 

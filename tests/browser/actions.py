@@ -8,7 +8,6 @@ from playwright.sync_api import Page, expect
 from typer.testing import CliRunner
 
 from collegium.cli.main import app as collegium
-from tests.browser.chromium import violations
 
 
 def press(page: Page, button: str) -> None:
@@ -36,13 +35,6 @@ def download_file(page: Page, link: str | re.Pattern[str], folder: Path) -> Path
 def fill(page: Page, **fields: str) -> None:
     for name, text in fields.items():
         page.locator(f"#{name}").fill(text)
-
-
-def next_step(page: Page, step: str) -> None:
-    """Advance the task wizard, expect the given step, and check its accessibility."""
-    press(page, "Next")
-    expect(page.locator("[aria-current=step]")).to_contain_text(step)
-    assert violations(page) == []
 
 
 def sign_and_submit(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:

@@ -21,7 +21,7 @@ from deploy.consortium.deployed.services import hub_environment
 from deploy.consortium.layout import RunLayout
 from deploy.demo.cli import approve_at_all_hospitals
 from deploy.demo.profile import NETWORK_NAMES
-from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
+from tests.browser.actions import download_file, expect_text, fill, follow, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
 from tests.hostile.target import Target, read_until, running_demo, wait_for_hub
 from tests.support.dashboard_scenario import message
@@ -92,13 +92,8 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_exported(
     press(admin, "Sign in")
     follow(admin, "Tasks", "New task")
     fill(admin, name="by-hand", purpose="The same, drafted in a form.")
-    next_step(admin, "Records")
-    fill(admin, labels="a\nb\nc\nd", example_text="box", example_completion="b")
-    next_step(admin, "Training")
-    next_step(admin, "Rounds")
+    admin.get_by_text("Advanced settings").click()
     fill(admin, rounds="1", proposers="2", voters="3", min_seats="4")
-    next_step(admin, "Networks")
-    next_step(admin, "Terms")
     press(admin, "Submit to council")
     keys = [layout.council_key(member) for member in MEMBERS[:THRESHOLD]]
     sign_and_submit(admin, keys, layout.deployment, tmp_path)

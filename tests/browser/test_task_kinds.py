@@ -60,36 +60,9 @@ def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path, monkeypatch
             page.goto(path)
             check(page, text)
         page.locator("[name=name]").fill("risk")
-        page.locator("[value=next]").click()
         check(page, "230")
-        for step in ("training", "rounds", "networks", "terms"):
-            page.locator("[value=next]").click()
-            expect(page.locator("[name=step]")).to_have_value(step)
-        check(page, "0.056")
-        page.locator("[value=create]").click()
+        page.get_by_role("button", name="Submit to council").click()
         page.wait_for_url("**/council/**")
-        page.goto("about:blank")
-    scenario.database.close()
-
-
-def test_the_default_learning_rate_follows_the_kind(tabs: Tabs, tmp_path: Path) -> None:
-    scenario, port = Scenario(tmp_path), reserve_port()
-    app = create_test_app(scenario, public_url=(url := f"http://localhost:{port}"))
-    scenario.set_up_task()
-    add_task_template(scenario, template := task_spec())
-    for data in (template.canonical_bytes(), INITIAL_ADAPTER):
-        scenario.artifacts.put(sha256_digest(data), [data])
-    with served(app, port):
-        page = tabs.open(url, open_session(scenario, "admin"))
-        page.goto("/tasks/new")
-        page.locator("[name=name]").fill("letters")
-        page.locator("[value=next]").click()
-        for kind, rate in (("template", template.training.learning_rate), ("chat", 8e-5)):
-            page.locator(f"[name=kind][value={kind}]").check()
-            page.locator("[value=next]").click()
-            expect(page.locator("[name=learning_rate]")).to_have_attribute("placeholder", str(rate))
-            assert violations(page) == []
-            page.locator("[name=learning_rate]").fill("0.5")
-            page.locator("[value=back]").click()
+        check(page, "0.056")
         page.goto("about:blank")
     scenario.database.close()

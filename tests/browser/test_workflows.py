@@ -28,7 +28,7 @@ from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.users import UserService
-from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
+from tests.browser.actions import download_file, expect_text, fill, follow, press, sign_and_submit
 from tests.browser.chromium import Tabs, served, violations
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub
@@ -43,6 +43,7 @@ from tests.chain.world import (
     write_key,
 )
 from tests.support.dashboard_scenario import message
+from tests.support.task_specs import changed
 
 NEWCOMER = ScriptedNode(derive_address("0x" + "09" * 32), "0x" + "09" * 32, 4)
 
@@ -107,7 +108,11 @@ def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> It
         world.artifacts = folder / "stored"
         world.artifacts.mkdir(exist_ok=True)
         (folder / "deployment.json").write_bytes(world.deployment.to_json())
-        template = make_spec(world.store(INITIAL_ADAPTER), "template")
+        template = changed(
+            make_spec(world.store(INITIAL_ADAPTER), "template"),
+            data={"kind": "choices", "labels": ["skin", "eyes"], "max_tokens": 8},
+            example={"text": "A rash.", "completion": "skin"},
+        )
         assert hub.request("PUT", f"/v1/task-templates/{world.store(template.canonical_bytes())}").is_success
         with served(hub.app, port):
             yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
@@ -186,32 +191,17 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
 
 def test_an_admin_drafts_a_task(consortium: Consortium, admin: Page) -> None:
     follow(admin, "Tasks", "New task")
-    fill(admin, name="wards", purpose="Suggests a ward for a referral.")
-    next_step(admin, "Records")
-    fill(
-        admin,
-        prompt="{text}\nWhich ward?",
-        labels="skin\neyes",
-        example_text="A rash.",
-        example_completion="heart",
-    )
-    press(admin, "Next")
-    expect(admin.get_by_label("Expected completion")).to_have_attribute("aria-invalid", "true")
-    fill(admin, example_completion="skin")
-    press(admin, "Preview example")
     expect(admin.locator("mark")).to_have_text("skin")
-    next_step(admin, "Training")
-    fill(admin, steps="7")
-    next_step(admin, "Rounds")
-    fill(admin, rounds="5", proposers="4", voters="4")
+    fill(admin, name="Wards", purpose="Suggests a ward for a referral.", rounds="5")
     admin.get_by_label("Payouts and collateral").check()
-    admin.get_by_text("Advanced settings").click()
+    press(admin, "Submit to council")
+    expect(admin.locator("#name")).to_have_attribute("aria-invalid", "true")
+    assert violations(admin) == []
+    fill(admin, name="wards", proposers="4", voters="4")
     for name in ("training_s", "committing_s", "revealing_s", "attesting_s"):
         admin.locator(f"#{name}").select_option("600")
-    next_step(admin, "Networks")
-    next_step(admin, "Terms")
-    expect_text(admin, message("terms-draw", rounds=5, proposers=4, voters=4))
     press(admin, "Submit to council")
+    expect_text(admin, message("terms-draw", rounds=5, proposers=4, voters=4))
     consortium.council_signs(admin)
     follow(admin, "View task")
     expect_text(admin, message("summary-task-waiting", n=3))
@@ -219,7 +209,7 @@ def test_an_admin_drafts_a_task(consortium: Consortium, admin: Page) -> None:
     spec = consortium.world.specs[1] = TaskSpec.parse(
         consortium.world.artifact_path(terms.spec_digest).read_bytes()
     )
-    assert (spec.training.steps, spec.data.kind, terms.rounds, terms.has_money) == (7, "choices", 5, True)
+    assert (spec.name, spec.data.kind, terms.rounds, terms.has_money) == ("wards", "choices", 5, True)
 
 
 def test_an_operator_refuses_with_a_reason_and_then_approves(
@@ -325,8 +315,6 @@ def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(consortium: Con
     press(page, "Submit report")
     expect_text(page, message("summary-withdrawal", n=2))
     follow(admin, "Overview", "Review withdrawal", "Draft follow-up task")
-    for step in ("Records", "Training", "Rounds", "Networks", "Terms"):
-        next_step(admin, step)
     press(admin, "Submit to council")
     consortium.council_signs(admin)
     assert (

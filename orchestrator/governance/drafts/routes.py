@@ -1,4 +1,4 @@
-"""REST endpoints for task templates and task drafts."""
+"""REST endpoints for task templates, and for creating a task from one."""
 
 from http import HTTPStatus
 from typing import Annotated, Any
@@ -8,7 +8,7 @@ from fastapi import APIRouter, Path
 from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
-from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
+from contracts.api.drafts import TaskTemplateResponse, TemplateTaskRequest
 from contracts.api.lifecycle import TaskPart
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.digests import Digest
@@ -17,7 +17,7 @@ from orchestrator.governance.members.policies import require_operator
 from orchestrator.tasks.lifecycle import load_template_parts, redact_part
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.paths import NodeInPath, TaskInPath
+from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["tasks"], route_class=AuthenticatedRoute)
@@ -27,7 +27,7 @@ TaskTemplateInPath = Annotated[Digest, Path(description="the digest of the templ
 
 @router.get("/task-templates")
 def list_task_templates(services: ServicesDep, paging: PagingDep) -> ListPage[TaskTemplateResponse]:
-    """List the task templates that a draft can use, by digest."""
+    """List the task templates from which tasks can be created, by digest."""
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
     return paging.by_key(task_templates, lambda each: each.task_template, str)
@@ -85,22 +85,7 @@ def list_template_networks(
     return ListPage(items=tuple(redact_part(each, caller) for each in parts), next_cursor=None)
 
 
-@router.post("/drafts/preview")
-def preview_draft(draft: TaskDraft, services: ServicesDep) -> DraftPreview:
-    """Preview a task draft's spec and on-chain parameters, and its first invalid field. Stores nothing."""
-    return services[DraftService].preview(draft)
-
-
 @router.post("/drafts", status_code=HTTPStatus.ACCEPTED, responses={507: {}})
-def draft_task(draft: TaskDraft, services: ServicesDep) -> GovernanceActionResponse:
-    """Store a draft's spec, and draft the governance action that creates the task."""
-    return services[DraftService].create(draft)
-
-
-@router.get("/tasks/{task}/draft")
-def get_task_draft(task: TaskInPath, services: ServicesDep) -> TaskDraft:
-    """Get a draft for a new task, prefilled with the settings of an existing one.
-
-    To continue from one of that task's models, set `start_from` in the draft.
-    """
-    return services[DraftService].draft_from_task(task)
+def draft_task(request: TemplateTaskRequest, services: ServicesDep) -> GovernanceActionResponse:
+    """Draft the governance action that creates a task from a template, and store the task's spec."""
+    return services[DraftService].create(request)

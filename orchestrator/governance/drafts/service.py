@@ -1,7 +1,6 @@
 """Manages task templates and turns drafts into governance actions (ADR 0065), without loading a model."""
 
 import logging
-from contextlib import suppress
 from dataclasses import dataclass
 
 from collegium.common.web.errors import (
@@ -12,14 +11,12 @@ from collegium.common.web.errors import (
     UnprocessableError,
 )
 from contracts.api.council import GovernanceActionResponse
-from contracts.api.drafts import DraftPreview, ExamplePart, TaskDraft, TaskTemplateResponse
+from contracts.api.drafts import TaskTemplateResponse, TemplateTaskRequest
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
-from contracts.protocol.settlement import count_tolerated_dishonest
-from contracts.protocol.terms import Terms
+from contracts.protocol.terms import MIN_SEATS, Terms
 from contracts.task import TaskSpec
-from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import (
     check_stored_adapter,
     check_stored_plugin,
@@ -35,12 +32,11 @@ from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.rules import (
     InvalidDraftError,
-    build_draft,
     build_spec,
-    build_terms,
     describe_template,
     have_same_layout,
     resolve_requested_nodes,
+    suggest_request,
 )
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
@@ -54,20 +50,9 @@ _UNUSABLE = (NotFoundError, UnprocessableError, TooLargeError, ProtocolError)
 """Errors that mean an artifact is missing or invalid."""
 
 
-@dataclass
-class _BuildResult:
-    """The parts built from a draft so far."""
-
-    spec: TaskSpec | None = None
-    terms: Terms | None = None
-    requested_nodes: tuple[str, ...] = ()
-    seats: int | None = None
-    error: InvalidDraftError | None = None
-
-
 @dataclass(frozen=True)
 class DraftService:
-    """Builds task specs from templates and drafts."""
+    """Keeps the task templates, and creates tasks from them."""
 
     database: Database
     artifacts: ArtifactStore
@@ -115,131 +100,108 @@ class DraftService:
             unit.merge(row)
         return StatisticsResponse.model_validate(row)
 
-    def preview(self, draft: TaskDraft) -> DraftPreview:
-        """Return a draft's task spec, on-chain parameters and rendered example, without storing them.
+    def load_source(self, spec_digest: str) -> TaskSpec:
+        """Return the spec of a template or of an existing task, or raise `InvalidDraftError`."""
+        with self.database.read() as unit:
+            is_known = any(
+                each.task_template == spec_digest for each in unit[SpecRepository].task_templates()
+            )
+            is_known = is_known or bool(unit[ProjectionRepository].find_tasks_by_spec(spec_digest))
+        if not is_known:
+            raise InvalidDraftError("task_template", "no template or task has this digest")
+        return self._load_spec("task_template", spec_digest)
 
-        An invalid draft does not raise: its first error is returned in `problem`.
-        """
-        built = self._build(draft)
-        spec, terms, seats = built.spec, built.terms, built.seats
-        parts = example_parts(spec.data, spec.example) if spec and spec.example else []
-        return DraftPreview(
-            problem=None if built.error is None else built.error.problem,
-            spec=None if spec is None else spec.model_dump(mode="json", by_alias=True, exclude_unset=True),
-            example=tuple(ExamplePart(text=text, is_target=is_target) for text, is_target in parts),
-            terms=terms,
-            seats=seats,
-            tolerated_dishonest=count_tolerated_dishonest(seats, terms.voters) if terms and seats else None,
-            min_tolerated_dishonest=terms.tolerated_dishonest if terms else None,
-        )
-
-    def create(self, draft: TaskDraft) -> GovernanceActionResponse:
-        """Store a draft's spec, and draft the governance action that creates the task.
+    def suggest_task(self, spec_digest: str) -> TemplateTaskRequest:
+        """Return a request with a template's own purpose and terms, for no more seats than there are groups.
 
         Raises:
-            InvalidDraftError: A field is invalid, or the name is taken.
+            InvalidDraftError: The template is unknown, or its spec is not stored.
         """
-        built = self._build(draft)
-        spec, terms = built.spec, built.terms
-        if built.error is not None:
-            raise built.error
-        assert spec is not None
-        assert terms is not None
-        self.artifacts.put(spec.digest, [spec.canonical_bytes()])
-        check_stored_task(self.artifacts, terms)
-        with self.database.write() as unit:
-            if error := self._check_name(unit, spec.name, terms):
-                raise error
-            unit[NameRepository].set_name(spec.digest, spec.name)
-            note = unit[SpecRepository].upsert(spec.digest, spec)
-            note.requested_nodes = list(built.requested_nodes)
-            return self.actions.draft(unit, CreateTask(terms=terms))
+        spec = self.load_source(spec_digest)
+        with self.database.read() as unit:
+            seats, taken = len(set(_load_groups(unit).values())), _list_task_names(unit)
+        min_seats = min(spec.build_terms().min_seats, max(MIN_SEATS, seats))
+        return suggest_request(spec, spec.build_terms(min_seats=min_seats), taken)
 
-    def draft_from_task(self, task: int, start_from: str | None = None) -> TaskDraft:
-        """Return a draft that repeats a task, optionally starting from the model `start_from`.
+    def suggest_repetition(self, task: int) -> TemplateTaskRequest:
+        """Return a request that repeats a task under a new name.
 
         Raises:
             NotFoundError: The task does not exist.
-            UnprocessableError: Its spec is not stored.
+            InvalidDraftError: Its spec is not stored.
         """
         with self.database.read() as unit:
-            terms, names = require_task(unit, task).terms, unit[SpecRepository].names()
+            terms, taken = require_task(unit, task).terms, _list_task_names(unit)
             (metadata,) = unit[SpecRepository].load_metadata([terms.spec_digest]).values()
-            requested_nodes = tuple(metadata.requested_nodes)
-            nodes = unit[ProjectionRepository].get_nodes(requested_nodes)
-        draft = build_draft(load_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
-        still_in = tuple(node for node in requested_nodes if node in nodes and nodes[node].admitted)
-        return draft.model_copy(update={"start_from": start_from, "requested_nodes": still_in})
+            groups = _load_groups(unit)
+            still_admitted = tuple(node for node in metadata.requested_nodes if node in groups)
+        spec = self._load_spec("task_template", terms.spec_digest)
+        request = suggest_request(spec, terms, {*taken, spec.name})
+        return request.model_copy(update={"requested_nodes": still_admitted})
 
-    def _build(self, draft: TaskDraft) -> _BuildResult:
-        built = _BuildResult()
-        with self.database.read() as unit:
-            chain = unit[ProjectionRepository]
-            is_known = any(
-                each.task_template == draft.task_template for each in unit[SpecRepository].task_templates()
-            )
-            is_known = is_known or bool(chain.find_tasks_by_spec(draft.task_template))
-            finals = [] if draft.start_from is None else chain.find_final_rounds(draft.start_from)
-            final = next(filter(unit[AggregateRepository].is_usable, finals), None)
-            source_digest = None if final is None else require_task(unit, final.task).terms.spec_digest
-            groups = {node.node: node.group for node in chain.nodes() if node.admitted}
-            now_unix_s = chain_time_unix_s(unit, self.actions.clock)
-        try:
-            template = self._spec("task_template", draft.task_template if is_known else None)
-            initial_adapter_digest = template.initial_adapter_digest
-            if draft.start_from is None:
-                self._require_stored("task_template", initial_adapter_digest, template.manifest.file_bytes)
-            elif finals and final is None:
-                raise InvalidDraftError("start_from", "invalid", "this model is voided or forged")
-            else:
-                source = self._spec("start_from", source_digest)
-                initial_adapter_digest = self._first_adapter(template, source, draft.start_from)
-            built.spec = build_spec(draft, template, initial_adapter_digest)
-            built.terms = build_terms(draft, built.spec, self.actions.deployment, now_unix_s)
-            built.requested_nodes = resolve_requested_nodes(draft, groups)
-            built.seats = len({groups[node] for node in built.requested_nodes or groups})
-        except InvalidDraftError as error:
-            built.error = error
-        with self.database.read() as unit:
-            built.error = self._check_name(unit, draft.name, built.terms) or built.error
-        return built
+    def create(self, request: TemplateTaskRequest) -> GovernanceActionResponse:
+        """Store the spec of a task from a template, and draft the governance action that creates the task.
 
-    def _spec(self, field: str, digest: str | None) -> TaskSpec:
-        if digest is None:
-            raise InvalidDraftError(field, "unknown", "the hub does not know this digest")
+        Raises:
+            InvalidDraftError: A field is invalid, or the name is taken.
+            InvalidTermsError: The contracts would reject the terms.
+            UnprocessableError: The terms do not suit the spec, or the initial adapter is not stored.
+        """
+        template = self.load_source(request.task_template)
+        if request.start_from is not None:
+            self._require_usable_model(template, request.start_from)
+        spec = build_spec(request, template)
+        terms = spec.build_terms(**request.terms)
+        with self.database.read() as unit:
+            nodes = resolve_requested_nodes(request.requested_nodes, _load_groups(unit), terms.min_seats)
+        self.artifacts.put(spec.digest, [spec.canonical_bytes()])
+        check_stored_task(self.artifacts, terms)
+        with self.database.write() as unit:
+            self._require_free_name(unit, spec.name, terms)
+            unit[NameRepository].set_name(spec.digest, spec.name)
+            unit[SpecRepository].upsert(spec.digest, spec).requested_nodes = nodes
+            return self.actions.draft(unit, CreateTask(terms=terms))
+
+    def _load_spec(self, field: str, digest: str) -> TaskSpec:
         try:
             return load_spec(self.artifacts, digest)
         except _UNUSABLE as error:
-            raise InvalidDraftError(field, "unknown", str(error)) from error
+            raise InvalidDraftError(field, str(error)) from error
 
-    def _require_stored(self, field: str, digest: str, size_bytes: int) -> None:
-        with suppress(NotFoundError):
-            if self.artifacts.size_bytes(digest) == size_bytes:
-                return
-        raise InvalidDraftError(field, "unknown", f"the hub has no adapter {digest} of this layout")
+    def _require_usable_model(self, template: TaskSpec, model: str) -> None:
+        """Raise `InvalidDraftError` unless a round's valid model can be the template's initial adapter."""
+        with self.database.read() as unit:
+            finals = unit[ProjectionRepository].find_final_rounds(model)
+            if (final := next(filter(unit[AggregateRepository].is_usable, finals), None)) is None:
+                raise InvalidDraftError("start_from", "no task has this model, or it is voided or forged")
+            source_digest = require_task(unit, final.task).terms.spec_digest
+        if not have_same_layout(template, self._load_spec("start_from", source_digest)):
+            raise InvalidDraftError("start_from", "its base model or adapter differs from the template's")
 
-    def _first_adapter(self, template: TaskSpec, source: TaskSpec, model: str) -> str:
-        """Return a model's digest, if it is stored and suits the template as an initial adapter."""
-        if not have_same_layout(template, source):
-            raise InvalidDraftError(
-                "start_from", "other_layout", "its base model or adapter differs from the template's"
-            )
-        self._require_stored("start_from", model, source.manifest.file_bytes)
-        return model
-
-    def _check_name(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraftError | None:
-        """Return an error if a task, or a different pending action, already uses the name."""
+    def _require_free_name(self, unit: UnitOfWork, name: str, terms: Terms) -> None:
+        """Raise `InvalidDraftError` if a task, or a different pending action, already uses the name."""
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
             if tasks := unit[ProjectionRepository].find_tasks_by_spec(digest):
-                return InvalidDraftError("name", "taken", f"task {tasks[0].task} has this name")
+                raise InvalidDraftError("name", f"task {tasks[0].task} has this name")
             last = unit[GovernanceActionRepository].latest_by_topic(digest)
             if last is None or last.file.action.expiry_unix_s < chain_time_unix_s(unit, self.actions.clock):
                 continue
-            if terms is None or last.file.action.call != CreateTask(terms=terms):
-                return InvalidDraftError(
-                    "name", "taken", f"action {last.digest} has this name; discard it first"
-                )
-        return None
+            if last.file.action.call != CreateTask(terms=terms):
+                raise InvalidDraftError("name", f"action {last.digest} has this name; discard it first")
+
+
+def _load_groups(unit: UnitOfWork) -> dict[str, int]:
+    return {node.node: node.group for node in unit[ProjectionRepository].nodes() if node.admitted}
+
+
+def _list_task_names(unit: UnitOfWork) -> set[str]:
+    """Return the names of the specs that a task or a governance action uses."""
+    return {
+        name
+        for digest, name in unit[SpecRepository].names().items()
+        if unit[ProjectionRepository].find_tasks_by_spec(digest)
+        or unit[GovernanceActionRepository].latest_by_topic(digest)
+    }
 
 
 def _require_template(unit: UnitOfWork, spec_digest: str) -> SpecMetadata:

@@ -404,3 +404,16 @@ def test_a_published_plugin_is_kept_and_reaches_networks_once_a_spec_names_it(
     assert (tmp_path / "copy").read_bytes() == wheel
     with rig.database.read() as unit:
         assert is_referenced(unit, digest)
+
+
+def test_submit_stores_a_template_without_asking_the_council(
+    rig: Rig, runner: CommandRunner, tmp_path: Path
+) -> None:
+    spec, admin = task_spec("template"), runner.token_file("admin", bearer(rig.admin))
+    (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    (tmp_path / "adapter.safetensors").write_bytes(INITIAL_ADAPTER)
+    submit = ("submit", str(tmp_path), "--template")
+    assert runner.as_holder(admin, *submit, "--term", "voters=3") == (ExitCode.BAD_INPUT, "bad_usage")
+    assert runner.as_holder(admin, *submit)[1]["task_template"] == spec.digest
+    assert [each["asks_for_counts"] for each in rig.get("/v1/task-templates")["items"]] == [True]
+    assert rig.get("/v1/governance-actions")["items"] == []

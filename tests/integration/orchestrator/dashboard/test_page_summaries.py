@@ -30,6 +30,7 @@ from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
 from orchestrator.dashboard import assets
+from orchestrator.dashboard.html_route import MAX_FORM_BYTES
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.database.tables import WarningRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
@@ -296,9 +297,9 @@ def test_two_networks_see_the_only_score(
     assert message("standing-reason-one-voter", effect=nats(-349_000), limit=nats(-250_000)) in page
     assert message("standing-reason-unusable") in page
     add_task_template(scenario)
-    assert '"min_seats": 3' in hub.browser().get("/tasks/new").text
+    assert re.search('value="3"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
     scenario.emit(events.NodeDismissed(CASSARATE), events.NodeDismissed(DOUBS))
-    assert '"min_seats": 2' in hub.browser().get("/tasks/new").text
+    assert re.search('value="2"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
 
 
 def test_a_tie_is_not_explained_by_the_median(
@@ -596,7 +597,7 @@ def test_what_goes_wrong(
 ) -> None:
     hub.assert_get("/tasks/7", "error-not-found")
     hub.assert_get("/audit", "error-forbidden", node=AARE)
-    hub.assert_post("/tasks/new", "error-other", step="none")
+    hub.assert_post("/tasks/new", "error-other", name="x" * MAX_FORM_BYTES)
     old = hub.browser()
     scenario.time_unix_s += FRESH_S
     for path in ("/settings/users/new", "/settings/tokens/new"):

@@ -326,39 +326,31 @@ def test_the_log_says_what_a_form_was_about_and_not_what_it_claims(
     )
 
 
-def test_a_draft_goes_back_to_the_step_with_its_fault(scenario: Scenario, browser: TestClient) -> None:
-    def send(step: str, draft: object, go: str = "next", **fields: object) -> str:
-        response = browser.post(
-            "/tasks/new", data={"step": step, "go": go, "draft": json.dumps(draft), **fields}
-        )
-        assert response.status_code in (200, 422)
-        return response.text
-
+def test_the_task_form_marks_an_invalid_field_and_keeps_the_input(
+    scenario: Scenario, browser: TestClient
+) -> None:
     scenario.set_up_task()
-    add_task_template(scenario, template := task_spec())
+    add_task_template(scenario, template := task_spec("template"))
     for data in (template.canonical_bytes(), INITIAL_ADAPTER):
         scenario.artifacts.put(sha256_digest(data), [data])
-    good = {
-        "name": "new",
-        "min_seats": 3,
-        "task_template": template.digest,
-        "kind": "choices",
-        "labels": ["a", "b"],
-    }
-    assert message("draft-error-taken") in send("model", good, name=SPEC.name, task_template=template.digest)
-    assert message("waiver-needed") in send("terms", good, "stay")
-    assert message("draft-error-alike") in send("terms", good | {"labels": ["a", "a "]}, "create")
-    assert message("draft-error-too_few_groups") in send("networks", good)
-    assert message("draft-error-too_few_groups") in send("networks", good, requested_nodes=[AARE])
-    chosen = send("records", good, "stay", kind="choices", labels="a\nb", too_long="cut")
-    assert '<option value="cut" selected' in chosen
-    assert 'name="step" value="model"' in send("records", good, "back", labels="")
-    for step in ("model", "records", "training", "rounds", "networks", "terms"):
-        for odd in (5, {"a": [1]}, [None], float("inf"), 10**41):
-            send(step, dict.fromkeys(("name", "kind", "training_s", "task_template"), odd), "back")
-    for name in ("requested_nodes", "labels", "fault-too_small"):
-        assert 'data-summary="summary-error-other"' in send("terms", good | {name: 5}, "back")
+    good = {"name": "new", "rounds": "9", "min_improvement": "0,25", "requested_nodes": [AARE, BIRS, DOUBS]}
+    assert 'id="waiver"' in browser.get("/tasks/new").text
+    assert browser.get(f"/tasks/new?template={template.initial_adapter_digest}").status_code == 422
+    for change in (
+        {"name": SPEC.name},
+        {"requested_nodes": []},
+        {"requested_nodes": [AARE]},
+        {"training_s": "inf"},
+        {"min_seats": "9" * 50},
+    ):
+        refused = browser.post("/tasks/new", data=good | change)
+        assert (refused.status_code, 'id="problem"' in refused.text) == (422, True), change
+        assert re.search('value="9"[^>]* name="rounds"', refused.text)
+        assert bool(re.search('name="name" aria-invalid="true"', refused.text)) == ("name" in change)
     assert not re.findall("/council/0x", browser.get("/council").text)
+    drafted = browser.post("/tasks/new", data=good, follow_redirects=False).headers["location"]
+    terms = browser.get(f"{drafted}/action.json").json()["action"]["call"]["terms"]
+    assert (terms["rounds"], terms["min_improvement_micronats"]) == (9, 250_000)
 
 
 @pytest.mark.parametrize(

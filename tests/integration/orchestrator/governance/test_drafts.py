@@ -43,71 +43,68 @@ def list_templates(rig: Rig) -> list[str]:
     return [each["task_template"] for each in rig.get("/v1/task-templates")["items"]]
 
 
-def extract_error(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
-    problem, refusal = (
-        rig.post("/v1/drafts/preview", draft)["problem"],
-        rig.admin.post("/v1/drafts", json=draft),
-    )
+def find_invalid_field(rig: Rig, draft: dict[str, Any]) -> str:
+    refusal = rig.admin.post("/v1/drafts", json=draft)
     assert (refusal.status_code, refusal.json()["code"]) == (422, "invalid_draft")
-    assert refusal.json()["detail"].startswith(f"{problem['field']}: ")
-    return problem["field"], problem["code"]
+    return str(refusal.json()["detail"].partition(":")[0])
 
 
-def test_preview_stores_nothing_and_shows_what_would_be_created(rig: Rig) -> None:
+def test_a_task_is_created_from_a_template(rig: Rig) -> None:
     rig.admit_networks()
     requested_nodes = sorted(network.address for network in NETWORKS[:3])
     draft = {
         "name": "wards",
         "purpose": "Suggests a ward.",
         "task_template": task_template(rig).json()["task_template"],
-        "example_text": "A rash.",
-        "example_completion": "Skin.",
+        "terms": {"rounds": 7, "tolerance": 0.1},
         "requested_nodes": [node.lower() for node in requested_nodes],
     }
-    before = rig.artifacts.usage(), rig.get("/v1/audit")
-    preview = rig.post("/v1/drafts/preview", draft)
-    assert (rig.artifacts.usage(), rig.get("/v1/audit")) == before
-    assert preview["problem"] is None
-    assert [preview[key] for key in ("seats", "tolerated_dishonest", "min_tolerated_dishonest")] == [3, 1, 1]
-    assert preview["example"] == [
-        {"text": "A rash.", "is_target": False},
-        {"text": "Skin.", "is_target": True},
-    ]
-
     action = rig.post("/v1/drafts", draft)
     assert rig.post("/v1/drafts", draft) == action
-    assert extract_error(rig, draft | {"rounds": 3}) == ("name", "taken")
+    assert find_invalid_field(rig, draft | {"terms": {"rounds": 3}}) == "name"
     rig.sign_action(action)
     (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
-    assert task["terms"] == preview["terms"]
-    assert rig.get(f"/v1/artifacts/{task['spec_digest']}") == preview["spec"]
+    assert (task["terms"]["rounds"], task["terms"]["tolerance_micronats"]) == (7, 100_000)
+    assert task["spec_digest"] == changed(TEMPLATE, name="wards", purpose="Suggests a ward.").digest
     assert (task["name"], task["purpose"], task["requested_nodes"]) == (
         "wards",
         "Suggests a ward.",
         requested_nodes,
     )
-    assert extract_error(rig, draft) == ("name", "taken")
+    assert find_invalid_field(rig, draft) == "name"
     assert list_templates(rig) == [TEMPLATE.digest]
-    again = rig.get("/v1/tasks/1/draft")
-    assert (again["name"], again["requested_nodes"]) == ("wards-2", requested_nodes)
-    assert rig.post("/v1/drafts/preview", again)["problem"] is None
+    again = rig.app.state.services[service.DraftService].suggest_repetition(1)
+    assert (again.name, list(again.requested_nodes)) == ("wards-2", requested_nodes)
+    assert rig.post("/v1/drafts", again.model_dump())["status"] == "waiting"
+
+
+def test_training_settings_and_impossible_terms_are_refused(rig: Rig) -> None:
+    rig.admit_networks()
+    draft = {"name": "wards", "task_template": task_template(rig).json()["task_template"]}
+    for change in (
+        {"steps": 2},
+        {"terms": {"steps": 2}},
+        {"terms": {"rounds": True}},
+        {"terms": {"training_s": 0}},
+        {"terms": {"not_before_unix_s": rig.clock.unix_s + 10**8}},
+        {"terms": {"gate": "0x" + "11" * 20}},
+    ):
+        assert rig.admin.post("/v1/drafts", json=draft | change).status_code == 422, change
+    assert rig.get("/v1/governance-actions?status=waiting")["items"] == []
 
 
 def test_name_of_a_discarded_action_can_be_reused(rig: Rig) -> None:
     rig.admit_networks()
     draft = {"name": "wards", "task_template": task_template(rig).json()["task_template"]}
     rig.admin.delete(f"/v1/governance-actions/{rig.post('/v1/drafts', draft)['action']}")
-    assert rig.post("/v1/drafts", draft | {"steps": 2})["status"] == "waiting"
+    assert rig.post("/v1/drafts", draft | {"purpose": "Another."})["status"] == "waiting"
 
 
 def test_task_template_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     rig.step()
     rig.put(TEMPLATE.canonical_bytes())
     assert rig.admin.put(f"/v1/task-templates/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
-    assert extract_error(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == (
-        "task_template",
-        "unknown",
-    )
+    assert find_invalid_field(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == "task_template"
     task_template(rig)
     age(rig, 31)
     assert retention(rig).sweep() == []
@@ -154,12 +151,10 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_template(
 def test_task_continues_from_a_model(rig: Rig) -> None:
     rig.start_task(rounds=1)
     model = rig.play_round()["aggregate_digest"]
-    draft = rig.get("/v1/tasks/1/draft")
-    assert (
-        rig.post("/v1/drafts/preview", draft | {"start_from": model})["terms"]["initial_adapter_digest"]
-        == model
-    )
-    assert extract_error(rig, draft | {"start_from": rig.put(adapter(5.0))}) == ("start_from", "unknown")
+    draft = {"name": "next", "task_template": rig.get("/v1/tasks/1")["spec_digest"]}
+    continued = rig.post("/v1/drafts", draft | {"start_from": model})["file"]["action"]["call"]["terms"]
+    assert continued["initial_adapter_digest"] == model
+    assert find_invalid_field(rig, draft | {"start_from": rig.put(adapter(5.0))}) == "start_from"
     other = changed(
         TEMPLATE,
         adapter={
@@ -171,9 +166,8 @@ def test_task_continues_from_a_model(rig: Rig) -> None:
         },
     )
     task_template(rig, other)
-    assert extract_error(rig, draft | {"start_from": model, "task_template": other.digest}) == (
-        "start_from",
-        "other_layout",
+    assert (
+        find_invalid_field(rig, draft | {"start_from": model, "task_template": other.digest}) == "start_from"
     )
 
 
@@ -197,15 +191,11 @@ def test_another_kind_keeps_its_templates_data_and_calibration(rig: Rig) -> None
     rig.admit_networks()
     template = to_tabular(TEMPLATE)
     draft = {"name": "risk", "task_template": task_template(rig, template).json()["task_template"]}
-    assert extract_error(rig, draft) == ("kind", "invalid")
-    draft["kind"] = "template"
-    assert extract_error(rig, draft | {"labels": ["a", "b"]}) == ("labels", "unused")
     rig.sign_action(rig.post("/v1/drafts", draft))
     (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     spec = load_spec(rig.artifacts, task["spec_digest"])
     assert (spec.data, spec.min_improvement_micronats) == (template.data, template.min_improvement_micronats)
     assert task["terms"]["tolerance_micronats"] == 56_000
-    assert rig.post("/v1/drafts/preview", rig.get("/v1/tasks/1/draft"))["problem"] is None
 
 
 def test_a_network_reports_only_its_own_statistics_for_a_template(rig: Rig) -> None:

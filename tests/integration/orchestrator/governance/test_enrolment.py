@@ -356,14 +356,19 @@ def test_enrolment_through_the_hub_and_node_commands(
     assert Invite.parse(invite_file.read_text()) == invite
 
     # The network has lost its keys and starts over in a new group, since it cannot sign for the old one.
-    inviting = ("invite", "--name", "aurora", "--group", "2", "--out", str(tmp_path / "second"))
+    inviting = ("admin", "invite", "--name", "aurora", "--group", "2", "--out", str(tmp_path / "second"))
     assert run_hub_command(hub_url, rig, tmp_path, *inviting).exit_code == 3
-    ended = run_hub_command(hub_url, rig, tmp_path, "end", "1")
-    rig.sign_action(json.loads(ended.stdout)["data"])
+    ended = run_hub_command(hub_url, rig, tmp_path, "api", "end_enrolment", "enrolment=1")
+    rig.sign_action(rig.get(f"/v1/governance-actions/{json.loads(ended.stdout)['data']['action']}"))
     rig.step_until(lambda: not rig.get("/v1/nodes")["items"][0]["admitted"])
-    assert json.loads(run_hub_command(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"action": None}
+    assert (
+        json.loads(run_hub_command(hub_url, rig, tmp_path, "api", "end_enrolment", "enrolment=1").stdout)[
+            "data"
+        ]["action"]
+        is None
+    )
     assert run_hub_command(hub_url, rig, tmp_path, *inviting).exit_code == 0
     anew = run.invoke(node_app, [*init, str(tmp_path / "second"), "--folder", str(tmp_path / "anew")])
     assert json.loads(anew.stdout)["data"]["enrolment"] == 2
-    assert run_hub_command(hub_url, rig, tmp_path, "end", "2").exit_code == 3
+    assert run_hub_command(hub_url, rig, tmp_path, "api", "end_enrolment", "enrolment=2").exit_code == 3
     assert run_hub_command(hub_url, rig, tmp_path, "admin", "approve", "2").exit_code == 0

@@ -1,6 +1,5 @@
 """A task's life cycle at the hub: each party's state, and for whom the task waits, why and since when."""
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -289,7 +288,6 @@ def test_a_template_shows_who_has_agreed_or_refused_to_count(scenario: Scenario,
     assert [each["state"] for each in parts] == ["approved", "refused", "offered", "offered"]
     assert [each["state"] for each in parts[0]["parts"]] == ["ready", "refused"]
     assert hub.read().parts[0].parts == (), "the task with the same spec is separate"
-    form = {"step": "training", "go": "back", "draft": json.dumps({"task_template": SPEC.digest})}
-    page = signed_in_client(scenario, hub.app, "admin").post("/tasks/new", data=form).text
+    page = signed_in_client(scenario, hub.app, "admin").get(f"/tasks/new?template={SPEC.digest}").text
     assert f'id="counts-{BIRS}" data-part="refused"' in page
     assert 'data-state="refused"' in page

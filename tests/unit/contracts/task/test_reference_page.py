@@ -8,7 +8,7 @@ from typing import Literal, get_args, get_origin
 import pytest
 from pydantic import BaseModel
 
-from contracts.api.drafts import TaskDraft
+from contracts.api.drafts import TemplateTaskRequest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
 from contracts.task.draft import Draft
@@ -53,7 +53,7 @@ def test_search_reaches_nested_models() -> None:
     assert {"revision", "dtype", "warmup_steps", "multi_krum"} <= set(keys_and_values(TaskSpec))
 
 
-@pytest.mark.parametrize("model", [TaskSpec, Draft, TaskDraft, Terms])
+@pytest.mark.parametrize("model", [TaskSpec, Draft, TemplateTaskRequest, Terms])
 def test_page_names_every_key_and_value(model: type[BaseModel]) -> None:
     missing = {name for name in keys_and_values(model) if not re.search(rf'`"?{re.escape(name)}"?`', PAGE)}
 
