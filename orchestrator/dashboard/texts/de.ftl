@@ -1358,7 +1358,6 @@ approved = Zugestimmt
 revoked = Widerrufen
 approved-of = { $n } zugestimmt, { $needed } erforderlich
 network = Verbund
-approval = Zustimmung
 points = Punkte
 collateral = Sicherheitsleistung
 in-notice = Kürzlich beigetreten; die Wartefrist läuft noch.

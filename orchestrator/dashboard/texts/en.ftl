@@ -1361,7 +1361,6 @@ approved = Approved
 revoked = Revoked
 approved-of = { $n } approved, { $needed } required
 network = Network
-approval = Approval
 points = Points
 collateral = Collateral
 in-notice = Joined recently; still in its notice period.
