@@ -11,7 +11,6 @@ from pydantic import BaseModel, Field
 
 import collegium
 from collegium.common.cli.output import CommandError, bad_input, print_status
-from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.commands import validate_input
 from collegium.common.machine.errors import ConflictError, NotFoundError, translate_errors
 from collegium.common.system.settings_file import update_setting
@@ -191,6 +190,9 @@ class Node:
 
     def certify_invited_hospital(self) -> str | None:
         """Sign the next invited hospital's request at the server, if any, and return a line for the log."""
+        # Imported late, because `collegium node start` does not need SQLAlchemy.
+        from collegium.common.machine.api.store import ApiStore
+
         config = self.config
         if not self.list_open_invites() or (admin_kit := Network.read(config.file).admin_kit) is None:
             return None

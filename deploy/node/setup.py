@@ -14,7 +14,6 @@ from collegium.common.cli.output import bad_input
 from collegium.common.http.ca_bundle import CA_VARIABLE
 from collegium.common.http.client import Transport
 from collegium.common.http.proxies import apply_proxy_settings
-from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.commands import run_as_owner, validate_input
 from collegium.common.machine.errors import translate_errors
 from collegium.common.system.files import atomic_write
@@ -120,6 +119,9 @@ def set_up_node(
     if invite is not None:
         _enrol(config, invite, owner)
     if config.api is not None:
+        # Imported late, because `collegium node start` does not need SQLAlchemy.
+        from collegium.common.machine.api.store import ApiStore
+
         ApiStore(config.file).create_first_token()
     ca_folder, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
     return NodeSummary(

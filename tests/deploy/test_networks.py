@@ -149,7 +149,7 @@ def approve_at_hospital(deployed: Consortium, network: str) -> None:
     hospital = deployed.machines[f"{network}-site"]
 
     def is_offered() -> bool:
-        return any(each["state"] == "offered" for each in run_json(hospital, "hospital tasks")["tasks"])
+        return any(each["state"] == "offered" for each in run_json(hospital, "hospital tasks")["items"])
 
     until(is_offered, WAIT_S, "the offer")
     hospital.follow(NETWORK_PAGE["hospital approves"], typed="yes\n")

@@ -3,6 +3,8 @@
 import json
 import shutil
 import sqlite3
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -177,7 +179,7 @@ def test_each_operation_has_its_route_and_its_command(role: str, machine: Machin
     group = load_command(role)
     assert isinstance(group, click.Group)
     declared = {each.command.split()[0] for each in operations if each.command}
-    assert group.commands.keys() - VERBS - {"admit", "list"} == declared | HANDWRITTEN[role]
+    assert group.commands.keys() - VERBS == declared | HANDWRITTEN[role]
     assert [each.name for each in operations if each.audit and not each.command] == []
 
 
@@ -270,3 +272,9 @@ def test_a_command_deletes_its_copy_and_those_of_killed_commands(machine: Machin
     renew = next(each for each in HOSPITAL_OPERATIONS if each.name == "renew_certificate")
     assert machine.run(renew)["error"]["code"] == "invalid_invite"
     assert list(left.parent.iterdir()) == []
+
+
+def test_the_commands_import_nothing_that_a_started_service_would_keep_in_vain() -> None:
+    heavy = "{'fastapi', 'sqlalchemy', 'torch', 'nvflare'}"
+    script = f"import sys, deploy.node.cli, tier_local.hospital.cli; print(*{heavy} & set(sys.modules))"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True).strip() == ""
