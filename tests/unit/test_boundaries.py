@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -27,6 +28,22 @@ KIND_TEST = re.compile(
     r"|\brecord_format (==|!=|in|not in) "
     r"|\b(LANGUAGE_KINDS|require_language_data)\b"
     r"|\btier_local\.(learning\.kinds\.language|extras\.kinds\.(?!script))"
+)
+PRIVACY_TEST = re.compile(
+    r"spec\.privacy(\)? is (not )?None| (and|or|else)\b|:$)|bool\([\w.]*spec\.privacy\)"
+    r"|\b(if|not|and|or) [\w.]*\.validates_only\b",
+    re.MULTILINE,
+)
+PRIVACY_PATHS = (
+    # A hospital enforces the guarantee, and a network's configuration says which sites train.
+    *("contracts/task/", "tier_local/site/", "tier_local/hospital/", "tier_local/common/network.py"),
+    # These read the guarantee's parameters, to state, audit or apply them.
+    "collegium/study/report.py",
+    "orchestrator/models/service.py",
+    "deploy/consortium/relaxed_rules.py",
+    "tier_local/learning/evaluation/leakage_audit.py",
+    "tier_local/learning/kinds/model_card.py",
+    "tier_local/learning/training/label_offsets.py",
 )
 INTERNAL_IMPORT = re.compile(
     r"""(?:^|["';]) *(from|import) """
@@ -57,6 +74,21 @@ def test_only_the_kinds_test_which_kind_a_task_has() -> None:
     assert not found, "use a tag, or a method of TaskKind or of the data section"
 
 
+def test_code_outside_the_site_asks_the_spec_instead_of_branching_on_privacy() -> None:
+    found = [
+        each for each in find_matches(PRIVACY_TEST, PACKAGES, (".py",)) if not each.startswith(PRIVACY_PATHS)
+    ]
+    assert not found, "use a property of TaskSpec, such as has_noisy_losses, or Network.training_sites"
+
+
+def test_no_class_name_is_defined_twice() -> None:
+    files = defaultdict(list)
+    for each in find_matches(re.compile(r"(?<=^class )[A-Z]\w*", re.MULTILINE), PACKAGES, (".py",)):
+        file, name = each.split(": ")
+        files[name].append(file)
+    assert {name: found for name, found in files.items() if len(found) > 1} == {}
+
+
 def test_examples_templates_and_user_docs_import_only_the_public_api() -> None:
     folders = ("examples", "docs", "tier_local/learning/plugins/template")
     assert not list(find_matches(INTERNAL_IMPORT, folders, (".py", ".md", ".ipynb", ".sh", ".template")))
@@ -71,6 +103,8 @@ def test_examples_templates_and_user_docs_import_only_the_public_api() -> None:
         (KIND_TEST, 'data["kind"] not in ("chat", "text")'),
         (KIND_TEST, '{% if card.kind == "forecasting" %}'),
         (INTERNAL_IMPORT, '    "from tier_local.learning.run import Run\\n",'),
+        (PRIVACY_TEST, "if job.spec.privacy is None:"),
+        (PRIVACY_TEST, "uses = a if site.validates_only else b"),
         (INTERNAL_IMPORT, "import collegium.common.chain"),
     ],
 )
