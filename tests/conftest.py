@@ -14,7 +14,7 @@ import httpx
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.suites import SUITES, find_suite
+from tests.suites import BATCHES, find_batch
 
 if TYPE_CHECKING:
     from tests.support.dashboard_scenario import Scenario
@@ -87,29 +87,29 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--suite", choices=list(SUITES), help="run only the tests of this suite")
+    parser.addoption("--batch", choices=list(BATCHES), help="run only the tests of this batch of a suite")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect the tests of other suites, and the repetitions on a second database."""
+    """Deselect the tests of other batches, and the repetitions on a second database."""
     cases, is_deep = {item.nodeid for item in items}, os.environ.get("COLLEGIUM_DEEP") == "1"
     left_out = {
         item
         for item in items
-        if config.getoption("suite") not in (None, _assign_suite(item))
+        if config.getoption("batch") not in (None, _assign_batch(item))
         or (not is_deep and _is_repetition(item, cases))
     }
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
 
 
-def _assign_suite(item: pytest.Item) -> str:
+def _assign_batch(item: pytest.Item) -> str:
     markers = {marker.name for marker in item.iter_markers()}
     # A fixture that is parametrised by backend requests its server only when it runs.
     parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
     if any(isinstance(each, str) and each in _SYSTEM_FIXTURES for each in (*item.fixturenames, *parameters)):
         markers.add("system")
-    if (name := find_suite(item.path.relative_to(Path(__file__).parent), markers)) is None:
+    if (name := find_batch(item.path.relative_to(Path(__file__).parent), markers)) is None:
         raise pytest.UsageError(f"{item.nodeid} belongs to no suite: add its folder to tests/suites.py")
     return name
 

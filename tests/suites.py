@@ -1,6 +1,6 @@
-"""The named test suites, and the command behind `make test SUITE=…`.
+"""The test suites, and the command behind `make test SUITE=…`.
 
-A test belongs to the first suite that claims it. `conftest.py` fails the collection if none does.
+A test belongs to the first batch that claims it. `conftest.py` fails the collection if none does.
 """
 
 import argparse
@@ -8,7 +8,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import PurePath
@@ -17,16 +17,16 @@ from tests.support.paths import REPOSITORY
 
 
 @dataclass(frozen=True)
-class Suite:
-    """Tests that run together.
+class Batch:
+    """The tests of one pytest run.
 
     Attributes:
         paths: Files and folders below `tests`, slowest first.
-        marker: If set, only tests with this marker belong to the suite.
+        marker: If set, only tests with this marker belong to it.
         excluded_markers: Tests with one of these markers do not.
         processes: The number of pytest processes.
         shares_fixtures: Whether a file's tests must stay in one process.
-        prerequisites: Make targets that install what only this suite needs.
+        prerequisites: Make targets that install what only this batch needs.
     """
 
     paths: tuple[str, ...]
@@ -37,7 +37,7 @@ class Suite:
     prerequisites: tuple[str, ...] = ()
 
     def claims(self, file: PurePath, markers: Set[str]) -> bool:
-        """Return whether a test with these markers, in this file below `tests`, fits the suite."""
+        """Return whether a test with these markers, in this file below `tests`, fits the batch."""
         return (
             (self.marker is None or self.marker in markers)
             and markers.isdisjoint(self.excluded_markers)
@@ -45,120 +45,108 @@ class Suite:
         )
 
 
-_CORE_PATHS = (
-    "e2e/test_tabular_task.py",
-    "integration/tier_local/privacy/test_secure_aggregation.py",
-    "integration/tier_local/privacy/test_guarantee.py",
-    "integration/tier_local/server/test_strategies.py",
-    "integration/tier_local/test_combinations.py",
-    "integration/orchestrator/test_api.py",
-    "integration/collegium/common/system/test_sandbox.py",
-    "unit",
+_LOCAL = "integration/tier_local"
+_CORE = Batch(
+    (
+        "e2e/test_tabular_task.py",
+        f"{_LOCAL}/privacy/test_secure_aggregation.py",
+        f"{_LOCAL}/privacy/test_guarantee.py",
+        f"{_LOCAL}/server/test_strategies.py",
+        f"{_LOCAL}/test_combinations.py",
+        "integration/orchestrator/test_api.py",
+        "integration/collegium/common/system/test_sandbox.py",
+        "unit",
+    ),
+    excluded_markers=("slow", "fault", "system"),
 )
-SUITES = {
-    "core": Suite(_CORE_PATHS, excluded_markers=("slow", "fault", "system")),
-    "contracts": Suite(("chain/test_forge.py", "chain/test_evm_artifacts.py")),
-    "hostile": Suite(("hostile",), processes=1),
-    # Deadlines pass in real time here, so nothing may run beside these.
-    "deadlines": Suite(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
-    "tier-faults": Suite(("e2e", "integration"), marker="fault"),
-    # These mostly wait for timeouts, so they all run at once.
-    "flower-faults": Suite(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
-    "hub-faults": Suite(("faults",), processes=3),
-    "privacy": Suite(
-        (
-            "e2e/test_private_task.py",
-            "integration/tier_local/privacy",
-            "unit/tier_local/privacy",
-            "integration/collegium/common/machine/test_api.py",
-            "integration/collegium/common/machine/test_api_process.py",
-            "integration/collegium/common/machine/test_operations.py",
-            "integration/collegium/common/system/test_loopback_sandbox.py",
-        )
+_SERVICES = Batch(
+    (
+        "hostile",
+        "e2e/test_private_task.py",
+        f"{_LOCAL}/privacy",
+        f"{_LOCAL}/site/policy",
+        f"{_LOCAL}/hospital/test_api.py",
+        f"{_LOCAL}/hospital/test_patients.py",
+        f"{_LOCAL}/learning/training/test_record_leaks.py",
+        "integration/deploy/node/test_api.py",
+        "chain",
+        "integration/collegium",
+        "integration/orchestrator",
+        "integration/deploy/hub",
+        "formats",
+        "property",
+        "unit",
     ),
-    "guides": Suite(
-        (
-            "e2e/test_operator_guide.py",
-            "integration/tier_local/test_train_document.py",
-            "integration/examples",
-        )
-    ),
-    "hub": Suite(
-        ("integration/orchestrator", "integration/collegium", "integration/deploy/hub"), processes=3
-    ),
-    "federation": Suite(
-        (
-            "e2e",
-            "integration/tier_local/runners",
-            "integration/tier_local/nvflare/runners",
-            "integration/tier_global",
-            "integration/deploy",
-        )
-    ),
-    "plugins": Suite(
-        (
-            "integration/tier_local/learning/plugins",
-            "integration/tier_local/extras/test_flock.py",
-            "unit/tier_local/learning/plugins",
-        )
-    ),
-    "training": Suite(("integration/tier_local", "unit/tier_local")),
-    "protocol": Suite(("chain", "formats", "property", "unit")),
-    "dashboard": Suite(("browser",)),
-    "examples": Suite(("examples",), shares_fixtures=False),
-    "bench": Suite(("bench",), shares_fixtures=False),
-    "compatibility": Suite(
-        ("compatibility",), processes=1, prerequisites=("tests/compatibility/hardhat/node_modules/.ready",)
-    ),
-    "soak": Suite(("soak",), processes=1),
-    "network": Suite(("network",), processes=1),
-    "release": Suite(("deploy/containers/test_release.py",), processes=1),
-    "kubernetes": Suite(
-        ("deploy/containers/test_kubernetes.py",), processes=1, prerequisites=("var/tools/.containers",)
-    ),
-    "containers": Suite(("deploy/containers",), processes=1, prerequisites=("var/tools/.containers",)),
-    "deploy-hub": Suite(("deploy/test_hub.py",), processes=1),
-    "pilot": Suite(("deploy/test_pilot.py",), processes=1),
-    "deploy-network": Suite(("deploy",), processes=1),
-    "real-gpu": Suite(("gpu",), marker="real_gpu", processes=1),
-    "gpu": Suite(("gpu",), shares_fixtures=False),
+    processes=3,
+)
+_CONTAINER_TOOLS = ("var/tools/.containers",)
+_SOAK = Batch(("soak",), processes=1)
+
+SUITES: Mapping[str, Sequence[Batch]] = {
+    "core": [_CORE],
+    "services": [_SERVICES],
+    # The simulated GPU changes PyTorch for the whole process.
+    "gpu": [Batch(("gpu",), shares_fixtures=False)],
+    "faults": [
+        # Deadlines pass in real time here, so nothing may run beside these.
+        Batch(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
+        Batch(("e2e", "integration"), marker="fault"),
+        # These mostly wait for timeouts, so they all run at once.
+        Batch(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
+        Batch(("faults",), processes=3),
+        Batch(("network",), processes=1),
+    ],
+    "system": [
+        Batch(("e2e/test_operator_guide.py", f"{_LOCAL}/test_train_document.py", "integration/examples")),
+        Batch(
+            (
+                "e2e",
+                f"{_LOCAL}/nvflare/runners",
+                f"{_LOCAL}/runners",
+                "integration/tier_global",
+                "integration/deploy",
+            )
+        ),
+        Batch(("browser",)),
+        Batch(("examples",), shares_fixtures=False),
+        Batch(
+            ("compatibility",),
+            processes=1,
+            prerequisites=("tests/compatibility/hardhat/node_modules/.ready",),
+        ),
+    ],
+    "training": [
+        Batch((f"{_LOCAL}/learning/plugins", f"{_LOCAL}/extras")),
+        Batch((f"{_LOCAL}/learning",)),
+        Batch((_LOCAL,)),
+    ],
+    "packaging": [
+        Batch(("deploy/containers/test_release.py",), processes=1),
+        Batch(("deploy/containers/test_kubernetes.py",), processes=1, prerequisites=_CONTAINER_TOOLS),
+        Batch(("deploy/containers",), processes=1, prerequisites=_CONTAINER_TOOLS),
+        Batch(("deploy/test_hub.py",), processes=1),
+        Batch(("deploy/test_pilot.py",), processes=1),
+        Batch(("deploy",), processes=1),
+    ],
+    "release": [Batch(("bench",), shares_fixtures=False), _SOAK],
 }
+BATCHES = {f"{name}/{number}": batch for name, own in SUITES.items() for number, batch in enumerate(own, 1)}
 
-ROTATION = (
-    "protocol",
-    "bench",
-    "pilot",
-    "flower-faults",
-    "plugins",
-    "hub",
-    "network",
-    "kubernetes",
-    "dashboard",
-    "release",
-    "federation",
-    "training",
-    "guides",
-    "tier-faults",
-    "examples",
-    "hub-faults",
-    "deploy-network",
-    "containers",
-    "deploy-hub",
-    "deadlines",
-    "compatibility",
-)
-"""`rotation` stands for one of these each day (UTC), in turn. Split a suite that takes over 23 minutes."""
+ALWAYS = ("core", "services")
+"""The suites of every CI run."""
+ROTATION = [name for name, batch in BATCHES.items() if not name.startswith(ALWAYS) and batch is not _SOAK]
+"""CI adds one of these each day (UTC), in turn."""
 
 
-def find_suite(file: PurePath, markers: Set[str]) -> str | None:
-    """Return the name of the suite of a test with these markers, in this file below `tests`."""
-    return next((name for name, suite in SUITES.items() if suite.claims(file, markers)), None)
+def find_batch(file: PurePath, markers: Set[str]) -> str | None:
+    """Return the name of the batch of a test with these markers, in this file below `tests`."""
+    return next((name for name, batch in BATCHES.items() if batch.claims(file, markers)), None)
 
 
 def parse_suites(text: str) -> list[str]:
-    """Expand a comma-separated list of suites, `all` (every suite but `real-gpu`) and `rotation`."""
-    choices: dict[str, Sequence[str]] = {name: [name] for name in SUITES}
-    choices["all"] = [name for name in SUITES if name != "real-gpu"]
+    """Expand a comma-separated list of suites, `all` and `rotation` to the names of their batches."""
+    choices = {suite: [name for name in BATCHES if name.startswith(f"{suite}/")] for suite in SUITES}
+    choices["all"] = list(BATCHES)
     choices["rotation"] = [ROTATION[datetime.now(UTC).toordinal() % len(ROTATION)]]
     try:
         return list(dict.fromkeys(name for choice in text.split(",") for name in choices[choice]))
@@ -166,17 +154,17 @@ def parse_suites(text: str) -> list[str]:
         raise argparse.ArgumentTypeError(f"{error} is not one of: {', '.join(choices)}") from None
 
 
-def run_suite(name: str, pytest_arguments: Sequence[str]) -> bool:
-    """Install a suite's prerequisites, run it, and return whether it passed."""
-    suite = SUITES[name]
-    if suite.prerequisites and subprocess.call(["make", *suite.prerequisites], cwd=REPOSITORY):
+def run_batch(name: str, pytest_arguments: Sequence[str]) -> bool:
+    """Install a batch's prerequisites, run it, and return whether it passed."""
+    batch = BATCHES[name]
+    if batch.prerequisites and subprocess.call(["make", *batch.prerequisites], cwd=REPOSITORY):
         return False
-    command = [sys.executable, "-m", "pytest", f"--suite={name}", *(f"tests/{path}" for path in suite.paths)]
-    if suite.processes > 1:
+    command = [sys.executable, "-m", "pytest", f"--batch={name}", *(f"tests/{path}" for path in batch.paths)]
+    if batch.processes > 1:
         by_file = ["--dist=loadfile", "--no-loadscope-reorder"]
         command += [
-            f"--numprocesses={suite.processes}",
-            *(by_file if suite.shares_fixtures else ["--maxschedchunk=1"]),
+            f"--numprocesses={batch.processes}",
+            *(by_file if batch.shares_fixtures else ["--maxschedchunk=1"]),
         ]
     # Some tests call make, which must not inherit this run's options and job server.
     environment = {key: value for key, value in os.environ.items() if key != "MAKEFLAGS"}
@@ -184,14 +172,14 @@ def run_suite(name: str, pytest_arguments: Sequence[str]) -> bool:
 
 
 def main() -> int:
-    """Run suites one after the other, and print how each ended."""
+    """Run suites one after the other, and print how each of their batches ended."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", type=parse_suites, help=parse_suites.__doc__)
     parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
     options, results = parser.parse_args(), []
     for name in options.suites:
         start = time.monotonic()
-        results.append((name, run_suite(name, options.pytest_arguments), time.monotonic() - start))
+        results.append((name, run_batch(name, options.pytest_arguments), time.monotonic() - start))
     for name, has_passed, duration_s in results:
         sys.stdout.write(f"{name:14} {'passed' if has_passed else 'FAILED'} in {duration_s / 60:.1f} min\n")
     return 0 if all(has_passed for _, has_passed, _ in results) else 1

@@ -81,7 +81,7 @@ def test_a_round_without_money_is_final_and_verified(
         "--keep",
     )
     assert process.stdout is not None
-    # Meanwhile others are after it: `make test SUITE=hostile` in its short form.
+    # Meanwhile others are after it: `pytest tests/hostile` in its short form.
     copy = wait_for_hub(RunLayout(tmp_path / "run"), process.stdout)
     attempts = attack(copy, OVER_HTTP, times=1)
     output = read_until(process.stdout, "Ctrl-C")

@@ -1,6 +1,6 @@
 """Networks that poison, are late or send a broken file, through real training, Flower, hub and chain.
 
-Deadlines pass in real time here. So the suite `deadlines` runs this file with nothing beside it.
+Deadlines pass in real time here. So the suite `faults` runs this file with nothing beside it.
 """
 
 from contextlib import closing

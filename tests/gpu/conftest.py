@@ -18,6 +18,13 @@ def pytest_report_header() -> str:
     return f"GPU: {'simulated on the CPU' if simulated_cuda.is_enabled() else 'real'}"
 
 
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Deselect what the simulated GPU cannot do."""
+    if simulated_cuda.is_enabled():
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("real_gpu")])
+        items[:] = [item for item in items if not item.get_closest_marker("real_gpu")]
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("simulated_gpu") and not simulated_cuda.is_enabled():
         pytest.skip("this machine has a real GPU")

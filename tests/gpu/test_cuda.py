@@ -1,4 +1,4 @@
-"""Training and the sandbox on a GPU. Only `make test SUITE=gpu,real-gpu` collects these tests."""
+"""Training and the sandbox on a GPU. Only `make test SUITE=gpu` collects these tests."""
 
 from pathlib import Path
 

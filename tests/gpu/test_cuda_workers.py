@@ -1,4 +1,4 @@
-"""Workers and the idle timeout on GPUs. Only `make test SUITE=gpu,real-gpu` collects these tests."""
+"""Workers and the idle timeout on GPUs. Only `make test SUITE=gpu` collects these tests."""
 
 import json
 from collections.abc import Iterator
