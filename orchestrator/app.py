@@ -24,7 +24,7 @@ from orchestrator.audit import routes as audit
 from orchestrator.audit.middleware import AuditMiddleware
 from orchestrator.chain.outbox import routes as intents
 from orchestrator.chain.rules import ContractSigners
-from orchestrator.common.clock import Clock, SystemClock
+from orchestrator.common.clock import SystemClock, WallClock
 from orchestrator.composition import build_services, open_artifacts, open_database, open_signers
 from orchestrator.database import Database
 from orchestrator.events import routes as events
@@ -92,7 +92,7 @@ def create_app(
     database: Database,
     artifacts: ArtifactStore,
     deployment: Deployment,
-    clock: Clock,
+    clock: WallClock,
     options: AppOptions = _DEFAULT_OPTIONS,
     contract_signers: ContractSigners | None = None,
 ) -> FastAPI:

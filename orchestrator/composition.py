@@ -13,7 +13,7 @@ from orchestrator.chain.outbox.gas_allowance import GasAllowance
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.chain.signers import RpcContractSigners
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, SqlDatabase, connect_database
 from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council.service import GovernanceActionService
@@ -43,7 +43,7 @@ def build_services(
     unaudited: Database,
     artifacts: ArtifactStore,
     deployment: Deployment,
-    clock: Clock,
+    clock: WallClock,
     options: AppOptions,
     contract_signers: ContractSigners | None,
 ) -> Services:

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from collegium.common.cli.output import CommandError, bad_input
-from collegium.common.machine.errors import ConflictError, TierError
+from collegium.common.machine.errors import MachineStateError, TierError
 
 
 class TierGlobalError(TierError):
@@ -92,7 +92,7 @@ class NodeRefusalError(TierGlobalError):
 
     def for_operator(self) -> CommandError:
         """Return a refusal with its code."""
-        return ConflictError(str(self), self.code)
+        return MachineStateError(str(self), self.code)
 
 
 class AggregateMismatchError(NodeRefusalError):

@@ -40,7 +40,7 @@ class ArtifactSource(Protocol):
         """
 
 
-class FolderSource:
+class FolderArtifactSource:
     """Reads artifacts from ``FOLDER/<first two hex digits>/<64 hex digits>``.
 
     Large files are memory-mapped and must not shrink meanwhile. An artifact store never modifies its files.
@@ -150,7 +150,7 @@ def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
         require_root_only(Path(location), recursive=True)
     except UnsafePathError as error:
         raise ArtifactSourceError(str(error)) from error
-    return FolderSource(Path(location))
+    return FolderArtifactSource(Path(location))
 
 
 def _open_nonblocking(path: str, flags: int) -> int:

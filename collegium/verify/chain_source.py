@@ -18,7 +18,7 @@ from collegium.common.chain.evm_probe import BlockSemantics, probe_block_semanti
 from collegium.common.chain.logs import Log, iter_log_ranges, parse_log, parse_position
 from collegium.common.chain.values import parse_bytes, parse_quantity
 from collegium.verify.errors import UnknownTaskError
-from collegium.verify.facts import Block, LoggedEvent, TaskFacts, ViewCall, applies_to_task
+from collegium.verify.facts import BlockStamp, LoggedEvent, TaskFacts, ViewCall, applies_to_task
 from collegium.verify.verdict import Checkpoint
 from contracts.digests import is_digest
 from contracts.protocol.deployment import Deployment
@@ -265,7 +265,7 @@ class ChainSource:
 
     # Seeds
 
-    def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, Block]) -> BlockSemantics:
+    def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, BlockStamp]) -> BlockSemantics:
         """Return whether contracts see the RPC's block numbers and hashes; probe only if events disagree."""
         numbers_fit = all(
             each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
@@ -291,11 +291,11 @@ class ChainSource:
 
     # Blocks and logs
 
-    def read_block(self, number: int) -> Block:
+    def read_block(self, number: int) -> BlockStamp:
         """Return a block's hash and timestamp. Raises ``ChainError``."""
         return self._blocks({number})[number]
 
-    def _blocks(self, numbers: set[int]) -> dict[int, Block]:
+    def _blocks(self, numbers: set[int]) -> dict[int, BlockStamp]:
         ordered = sorted(numbers)
         return dict(zip(ordered, map(_block, self._rpc.headers(ordered), ordered), strict=True))
 
@@ -334,11 +334,11 @@ def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
     return LoggedEvent(event, block) if event is not None else None
 
 
-def _block(block: dict[str, Any], number: int) -> Block:
+def _block(block: dict[str, Any], number: int) -> BlockStamp:
     block_hash = str(block.get("hash")).lower()
     if not is_digest(block_hash):
         raise ChainError(f"the endpoint gave no hash for block {number}")
     time_unix_s = parse_quantity(block.get("timestamp"), "time of a block")
     if time_unix_s > _LAST_UNIX_S:
         raise ChainError(f"the endpoint reports an implausible timestamp for block {number}")
-    return Block(hash=block_hash, time_unix_s=time_unix_s)
+    return BlockStamp(hash=block_hash, time_unix_s=time_unix_s)

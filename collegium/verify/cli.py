@@ -17,7 +17,7 @@ from collegium.common.system.text_file import read_text
 from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import no_verdict_on_error, read_token, time_limit
-from collegium.verify.errors import InvalidInputError
+from collegium.verify.errors import VerificationInputError
 from collegium.verify.evidence import verify_bundle, verify_bundle_offline
 from collegium.verify.rendering import print_log_line, print_verdict
 from collegium.verify.signers import parse_signers
@@ -109,11 +109,11 @@ def verify(
     """
     with no_verdict_on_error(as_json):
         if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
-            raise InvalidInputError("--bundle takes no --watch, --artifacts or --token-file")
+            raise VerificationInputError("--bundle takes no --watch, --artifacts or --token-file")
         if not (offline or rpc_url):
-            raise InvalidInputError("pass --rpc-url, or --bundle with --offline")
+            raise VerificationInputError("pass --rpc-url, or --bundle with --offline")
         if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
-            raise InvalidInputError("--anchored-by takes an address, and needs --bundle")
+            raise VerificationInputError("--anchored-by takes an address, and needs --bundle")
         with time_limit(timeout_s):
             token = read_token(token_file) if token_file else None
             source = open_source(artifacts, token=token) if artifacts and bundle is None else None
@@ -123,7 +123,7 @@ def verify(
             _refuse_watch_options(context)
         if offline:
             if bundle is None or known is None or anchored_by or _is_given(context, "rpc_url"):
-                raise InvalidInputError(
+                raise VerificationInputError(
                     "--offline needs --bundle and --signers, and takes no --rpc-url or --anchored-by"
                 )
             with time_limit(timeout_s):
@@ -134,16 +134,18 @@ def verify(
                 verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())
             _end_with(verdict, as_json)
         if source is None:
-            raise InvalidInputError("pass --artifacts or --bundle")
+            raise VerificationInputError("pass --artifacts or --bundle")
         if not watch:
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
             _end_with(verdict, as_json)
         # Without pinned signers, an endpoint could show a model that it forged, and raise no alert.
         if folder is None or known is None or as_json or facts:
-            raise InvalidInputError("--watch needs --folder and --signers, and takes no --json or --facts")
+            raise VerificationInputError(
+                "--watch needs --folder and --signers, and takes no --json or --facts"
+            )
         if at.has_builtin_chain and confirmations:
-            raise InvalidInputError(
+            raise VerificationInputError(
                 "a hub's built-in chain adds no blocks while idle: pass --confirmations 0"
             )
         config = WatchConfig(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
@@ -156,15 +158,15 @@ def verify(
 def _load_destination(url: str | None) -> Destination | None:
     # Ignoring it would silently end a validator's alerts.
     if "COLLEGIUM_VERIFY_WEBHOOK_URL" in os.environ:
-        raise InvalidInputError(
+        raise VerificationInputError(
             "replace COLLEGIUM_VERIFY_WEBHOOK_URL with COLLEGIUM_VERIFY_NOTIFY, an Apprise URL"
         )
     if not url:
         return None
     if "://" not in url:
-        raise InvalidInputError("--notify takes an Apprise URL, such as jsons://HOST/PATH")
+        raise VerificationInputError("--notify takes an Apprise URL, such as jsons://HOST/PATH")
     if find_spec("apprise") is None:
-        raise InvalidInputError("--notify needs Apprise: install collegium[verify]")
+        raise VerificationInputError("--notify needs Apprise: install collegium[verify]")
     return Destination(url, 1)
 
 
@@ -182,4 +184,4 @@ def _is_given(context: typer.Context, name: str) -> bool:
 def _refuse_watch_options(context: typer.Context) -> None:
     for option in context.command.params:
         if _is_given(context, option.name or "") and getattr(option, "rich_help_panel", None) == _WATCHING:
-            raise InvalidInputError(f"{option.opts[0]} needs --watch")
+            raise VerificationInputError(f"{option.opts[0]} needs --watch")

@@ -11,7 +11,7 @@ import typer
 
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.system.text_file import read_text
-from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
+from collegium.verify.errors import NO_VERDICT_ERRORS, VerificationInputError, VerificationTimeoutError
 from collegium.verify.rendering import print_no_verdict
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import OtherContractVersionError
@@ -64,8 +64,8 @@ def time_limit(seconds: float) -> Iterator[None]:
 
 
 def read_token(token_file: Path) -> str:
-    """Read an API token from a file. Raises ``InvalidInputError`` or ``OSError``."""
+    """Read an API token from a file. Raises ``VerificationInputError`` or ``OSError``."""
     token = read_text(token_file).strip()
     if not token or not token.isascii() or not token.isprintable():
-        raise InvalidInputError(f"{token_file} holds no token: expected a single line of ASCII text")
+        raise VerificationInputError(f"{token_file} holds no token: expected a single line of ASCII text")
     return token

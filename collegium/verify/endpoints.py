@@ -16,7 +16,7 @@ from collegium.verify.chain_source import ChainSource
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.deployed import check_contracts
 from collegium.verify.errors import NO_VERDICT_ERRORS
-from collegium.verify.facts import Block, TaskFacts
+from collegium.verify.facts import BlockStamp, TaskFacts
 from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event
@@ -96,7 +96,7 @@ class CrossCheckedChain:
         """
         return all(self._ask_each(lambda chain: chain.is_last_closed(task, last)))
 
-    def read_block(self, number: int) -> list[Block]:
+    def read_block(self, number: int) -> list[BlockStamp]:
         """Return a block as each endpoint shows it. Raises ``ChainError``."""
         return self._ask_each(lambda chain: chain.read_block(number))
 

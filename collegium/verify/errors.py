@@ -24,7 +24,7 @@ class ArtifactSourceError(VerificationError):
     """The artifact source cannot be read. A missing artifact does not raise this error."""
 
 
-class InvalidInputError(VerificationError):
+class VerificationInputError(VerificationError):
     """An input file or option is unusable."""
 
 

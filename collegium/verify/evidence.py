@@ -23,7 +23,7 @@ from collegium.verify.artifact_source import read_or_map
 from collegium.verify.cache import Cache
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.endpoints import CrossCheckedChain
-from collegium.verify.errors import InvalidInputError, VerificationError
+from collegium.verify.errors import VerificationError, VerificationInputError
 from collegium.verify.facts import TaskFacts
 from collegium.verify.signers import PinnedSigners
 from collegium.verify.snapshot import read_snapshot
@@ -51,7 +51,8 @@ _OFFLINE_NOTES = (
 
 
 class Bundle:
-    """An evidence bundle as an ``ArtifactSource``. Raises ``InvalidInputError`` if the zip is malformed."""
+    """An evidence bundle as an ``ArtifactSource``. Raises ``VerificationInputError`` if the zip is
+    malformed."""
 
     def __init__(self, file: IO[bytes]) -> None:
         with _translate_zip_errors():
@@ -61,7 +62,7 @@ class Bundle:
             self.index = evidence.Index.model_validate_json(self._small(evidence.INDEX))
             self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
         except ValidationError as error:
-            raise InvalidInputError(
+            raise VerificationInputError(
                 f"the bundle's index or deployment is invalid: {describe_validation_error(error)}"
             ) from error
 
@@ -91,14 +92,16 @@ class Bundle:
         if evidence.CHAIN not in self._zip.namelist():
             return None
         if self._zip.getinfo(evidence.CHAIN).file_size > _MAX_CHAIN_BYTES:
-            raise InvalidInputError(f"the bundle's {evidence.CHAIN} has more than {_MAX_CHAIN_BYTES} bytes")
+            raise VerificationInputError(
+                f"the bundle's {evidence.CHAIN} has more than {_MAX_CHAIN_BYTES} bytes"
+            )
         with _translate_zip_errors(), self._zip.open(evidence.CHAIN) as file:
             data = b"".join(iter(lambda: file.read(_CHUNK_BYTES), b""))
         return read_snapshot(data, self.deployment, self.index.task)
 
     def _small(self, name: str) -> bytes:
         if self._zip.getinfo(name).file_size > MAX_READ_BYTES:
-            raise InvalidInputError(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
+            raise VerificationInputError(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
         with _translate_zip_errors():
             return self._zip.read(name)
 
@@ -179,12 +182,12 @@ def verify_bundle_offline(
         OSError: The file cannot be read.
     """
     if not signers.pins:
-        raise InvalidInputError(
+        raise VerificationInputError(
             "pin the council or the nodes: anyone can sign a bundle with keys of their own"
         )
     with _open_bundle(path, deployment, task) as bundle:
         if (recorded := bundle.read_chain()) is None:
-            raise InvalidInputError(f"the bundle lacks {evidence.CHAIN}; verify it against the chain")
+            raise VerificationInputError(f"the bundle lacks {evidence.CHAIN}; verify it against the chain")
         compare = Comparison(list_facts=list_facts)
         for note in _OFFLINE_NOTES:
             compare.note_unchecked(note)
@@ -195,13 +198,13 @@ def verify_bundle_offline(
 @contextmanager
 def _open_bundle(path: Path, deployment: Deployment, task: int) -> Iterator[Bundle]:
     if not path.is_file():
-        raise InvalidInputError(f"{path} is not a file")
+        raise VerificationInputError(f"{path} is not a file")
     with _SizeLimitedReader(io.FileIO(path)) as file:
         bundle = Bundle(file)
         if bundle.deployment != deployment:
-            raise InvalidInputError("the bundle belongs to another deployment than your deployment file")
+            raise VerificationInputError("the bundle belongs to another deployment than your deployment file")
         if bundle.index.task != task:
-            raise InvalidInputError(f"the bundle is for task {bundle.index.task}, not for task {task}")
+            raise VerificationInputError(f"the bundle is for task {bundle.index.task}, not for task {task}")
         yield bundle
 
 
@@ -285,22 +288,22 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
     for entry in entries:
         name = entry.orig_filename
         if name not in (*_FILES, evidence.CHAIN) and not evidence.ARTIFACT.fullmatch(name):
-            raise InvalidInputError(
+            raise VerificationInputError(
                 f"the bundle holds {sanitize_excerpt(name)!r}, which is not an expected file"
             )
         # With duplicate names, another zip tool might show the entry that was not verified.
         if name in names:
-            raise InvalidInputError(f"the bundle holds {name} twice")
+            raise VerificationInputError(f"the bundle holds {name} twice")
         is_plain = entry.compress_type == zipfile.ZIP_STORED and entry.compress_size == entry.file_size
         if not is_plain or entry.flag_bits & _ENCRYPTED:
-            raise InvalidInputError(
+            raise VerificationInputError(
                 f"the bundle's {name} is compressed or encrypted; use the unmodified file from the hub"
             )
         names.add(name)
     if sum(entry.file_size for entry in entries) > file_bytes:
-        raise InvalidInputError("the bundle's files claim more bytes than it has")
+        raise VerificationInputError("the bundle's files claim more bytes than it has")
     if missing := [name for name in _FILES if name not in names]:
-        raise InvalidInputError(f"the bundle lacks {missing[0]}")
+        raise VerificationInputError(f"the bundle lacks {missing[0]}")
 
 
 @contextmanager
@@ -310,7 +313,7 @@ def _translate_zip_errors() -> Iterator[None]:
     except InvalidAuditRowError:
         raise
     except _DAMAGED as error:
-        raise InvalidInputError(
+        raise VerificationInputError(
             f"the bundle is damaged, or not a zip file: {sanitize_excerpt(str(error))}"
         ) from error
 
@@ -320,5 +323,5 @@ class _SizeLimitedReader(io.BufferedReader):
 
     def read(self, size: int | None = -1, /) -> bytes:
         if size is not None and size > MAX_READ_BYTES:
-            raise InvalidInputError(f"the bundle's list of files has more than {MAX_READ_BYTES} bytes")
+            raise VerificationInputError(f"the bundle's list of files has more than {MAX_READ_BYTES} bytes")
         return super().read(size)

@@ -37,7 +37,7 @@ class ViewCall(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Block:
+class BlockStamp:
     """A block's hash and timestamp."""
 
     hash: str
@@ -62,7 +62,7 @@ class TaskFacts:
     view: TaskView
     events: tuple[LoggedEvent, ...]
     """The events of all tasks, in chain order."""
-    blocks: Mapping[int, Block]
+    blocks: Mapping[int, BlockStamp]
     """The block that was read, the seed blocks, and the blocks of all events except those of other tasks."""
     rounds: Mapping[int, RoundView]
     view_results: Mapping[ViewCall, Any]

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from eth_utils.address import is_address, to_checksum_address
 
-from collegium.verify.errors import InvalidInputError
+from collegium.verify.errors import VerificationInputError
 from contracts.protocol.events import CouncilChanged
 from contracts.protocol.settlement import sort_addresses
 
@@ -33,7 +33,7 @@ def parse_signers(text: str) -> PinnedSigners:
     comment.
 
     Raises:
-        InvalidInputError: A line is malformed, or the file names neither a council nor a node.
+        VerificationInputError: A line is malformed, or the file names neither a council nor a node.
     """
     signers = PinnedSigners()
     for number, line in enumerate(text.splitlines(), start=1):
@@ -52,9 +52,9 @@ def parse_signers(text: str) -> PinnedSigners:
                 case _:
                     raise ValueError("not 'council THRESHOLD MEMBER…', 'NODE KEY' or 'wallet WALLET [KEY]'")
         except ValueError as error:
-            raise InvalidInputError(f"line {number} of the signers' file: {error}") from error
+            raise VerificationInputError(f"line {number} of the signers' file: {error}") from error
     if signers.council is None and not signers.nodes:
-        raise InvalidInputError("the signers' file names neither a council nor a node")
+        raise VerificationInputError("the signers' file names neither a council nor a node")
     return signers
 
 

@@ -15,7 +15,7 @@ from collegium.common.chain.errors import ChainError, ContractRevertError
 from collegium.common.chain.logs import Log, parse_position
 from collegium.common.chain.values import parse_array, parse_object
 from collegium.verify.chain_source import ChainSource, open_rpc
-from collegium.verify.errors import InvalidInputError
+from collegium.verify.errors import VerificationInputError
 from collegium.verify.facts import TaskFacts
 from contracts.protocol.deployment import Deployment
 from contracts.sanitize import describe_validation_error, sanitize_excerpt
@@ -60,7 +60,7 @@ def read_snapshot(data: bytes, deployment: Deployment, task: int) -> TaskFacts:
         return ChainSource(_RecordedRpc(_Snapshot.model_validate_json(data)), deployment).read_task(task)
     except (ValidationError, ChainError) as error:
         cause = describe_validation_error(error) if isinstance(error, ValidationError) else error
-        raise InvalidInputError(f"the bundle's chain data is unusable: {cause}") from error
+        raise VerificationInputError(f"the bundle's chain data is unusable: {cause}") from error
 
 
 class _RecordingRpc(Rpc):

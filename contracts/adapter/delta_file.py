@@ -19,7 +19,7 @@ from contracts.adapter.quantization import (
     TensorCodec,
     select_codec,
 )
-from contracts.adapter.slices import Layout, LazyTensors, require_ieee_arithmetic
+from contracts.adapter.slices import LazyTensors, TensorLayout, require_ieee_arithmetic
 from contracts.buffers import release_pages
 from contracts.errors import InvalidAdapterError
 
@@ -141,7 +141,7 @@ class _DecodedTensors(LazyTensors):
 
     def __init__(self, sections: Mapping[str, _Section], parent: Tensors, read: ReadRange) -> None:
         tensors = (section.tensor for section in sections.values())
-        super().__init__({each.name: Layout(each.shape, each.numpy_dtype) for each in tensors})
+        super().__init__({each.name: TensorLayout(each.shape, each.numpy_dtype) for each in tensors})
         self._sections = sections
         self._parent = parent
         self._read = read

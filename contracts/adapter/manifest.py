@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 from pydantic import Field, StringConstraints, model_validator
 from safetensors import SafetensorError
 
-from contracts.adapter.slices import Layout, get_layout, iter_named_slices, iter_slices
+from contracts.adapter.slices import TensorLayout, get_layout, iter_named_slices, iter_slices
 from contracts.digests import format_digest, sha256_digest
 from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.sanitize import sanitize_excerpt
@@ -76,7 +76,7 @@ class TensorSpec(SpecModel):
             raise InvalidAdapterError(
                 f"tensor {self.name} has more values than its shape {self.shape}", "wrong_shape"
             )
-        _check_layout(self, Layout(self.shape if values.ndim == 1 else values.shape, values.dtype))
+        _check_layout(self, TensorLayout(self.shape if values.ndim == 1 else values.shape, values.dtype))
         _check_finite(self.name, values)
 
 
@@ -112,9 +112,9 @@ class Manifest(SpecModel):
         return len(self.file_header()) + self._values_bytes
 
     @property
-    def layouts(self) -> dict[str, Layout]:
+    def layouts(self) -> dict[str, TensorLayout]:
         """Each tensor's shape and NumPy dtype, by name."""
-        return {tensor.name: Layout(tensor.shape, tensor.numpy_dtype) for tensor in self.tensors}
+        return {tensor.name: TensorLayout(tensor.shape, tensor.numpy_dtype) for tensor in self.tensors}
 
     @property
     def _values_bytes(self) -> int:
@@ -313,7 +313,7 @@ class ChunkReader:
             raise _digest_mismatch(self._digest)
 
 
-def _check_layout(spec: TensorSpec, layout: Layout) -> None:
+def _check_layout(spec: TensorSpec, layout: TensorLayout) -> None:
     if layout.dtype != spec.numpy_dtype:
         raise InvalidAdapterError(
             f"tensor {spec.name} is {layout.dtype}, the manifest says {spec.dtype}", "wrong_dtype"

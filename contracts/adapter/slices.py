@@ -21,7 +21,7 @@ SLICE_VALUES = 1 << 20
 _Array = NDArray[Any]
 
 
-class Layout(NamedTuple):
+class TensorLayout(NamedTuple):
     """A tensor's shape and dtype."""
 
     shape: tuple[int, ...]
@@ -40,7 +40,7 @@ class LazyTensors(Mapping[str, _Array]):
         layouts: Each tensor's shape and dtype, by name.
     """
 
-    def __init__(self, layouts: Mapping[str, Layout]) -> None:
+    def __init__(self, layouts: Mapping[str, TensorLayout]) -> None:
         self.layouts = layouts
 
     @abstractmethod
@@ -68,12 +68,12 @@ class LazyTensors(Mapping[str, _Array]):
         return len(self.layouts)
 
 
-def get_layout(tensors: Mapping[str, _Array], name: str) -> Layout:
+def get_layout(tensors: Mapping[str, _Array], name: str) -> TensorLayout:
     """Return a tensor's shape and dtype without reading its values."""
     if isinstance(tensors, LazyTensors):
         return tensors.layouts[name]
     tensor = tensors[name]
-    return Layout(tensor.shape, tensor.dtype)
+    return TensorLayout(tensor.shape, tensor.dtype)
 
 
 def iter_slices(tensors: Mapping[str, _Array], name: str) -> Iterator[_Array]:
@@ -94,7 +94,9 @@ def iter_named_slices(tensors: Mapping[str, _Array]) -> Iterator[tuple[str, _Arr
     return ((name, values) for name in sorted(tensors) for values in iter_slices(tensors, name))
 
 
-def join_slices(slices: Iterable[tuple[str, _Array]], layouts: Mapping[str, Layout]) -> dict[str, _Array]:
+def join_slices(
+    slices: Iterable[tuple[str, _Array]], layouts: Mapping[str, TensorLayout]
+) -> dict[str, _Array]:
     """Assemble whole tensors with the given layouts from ``(name, values)`` slices."""
     tensors: dict[str, _Array] = {}
     filled: dict[str, int] = {}

@@ -45,7 +45,7 @@ _HELDOUT_RECORDS, _TEST_RECORDS = (4, 64), (40, 300)
 
 
 @dataclass(frozen=True)
-class Workload:
+class DemoSize:
     """Training steps, batch size and records in a vote per hospital, and the size of the test set."""
 
     steps: int
@@ -54,7 +54,7 @@ class Workload:
     test_records: int
 
     @classmethod
-    def for_laptop(cls, parameters: int, record_tokens: float, passes_per_record: int) -> "Workload":
+    def for_laptop(cls, parameters: int, record_tokens: float, passes_per_record: int) -> "DemoSize":
         """Choose training steps, batch size and evaluation set sizes that a laptop's CPU can handle.
 
         They follow from fixed token budgets, which shrink for models above 135 million parameters.
@@ -149,7 +149,7 @@ class CustomData:
         if (parameters := count_parameters(folder)) > DEMO_PARAMETERS:
             profile.require_memory(parameters)
         tokenizer = load_tokenizer(folder)
-        workload = Workload.for_laptop(
+        workload = DemoSize.for_laptop(
             parameters,
             record_tokens=float(np.minimum(checked.lengths, task.settings["data"]["max_tokens"]).mean()),
             passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
@@ -182,7 +182,7 @@ def _check_records(task: Task, file: RowFile) -> tuple[Task, CheckResult]:
     return task, task.check([file])
 
 
-def _apply_workload(task: Task, workload: Workload, model: Path, records: float) -> Task:
+def _apply_workload(task: Task, workload: DemoSize, model: Path, records: float) -> Task:
     """Return the draft with the workload's steps for a hospital's `records`, and LoRA on the upper layers."""
     # Imported here because it takes seconds, and invalid files should be rejected before that.
     from transformers import AutoConfig

@@ -19,7 +19,7 @@ from orchestrator.audit.service import AuditedDatabase
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 from orchestrator.database.tables import WarningRecord, load_warnings
 from orchestrator.events.queries import StreamRepository
@@ -27,7 +27,7 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
-from orchestrator.worker.waits import Readiness
+from orchestrator.worker.waits import RoundPrerequisites
 
 _INTERVALS_S = {
     "coordinator": 2,
@@ -56,7 +56,7 @@ class Maintenance:
 
     settings: Settings
     database: Database
-    clock: Clock
+    clock: WallClock
     store: ArtifactStore
     chain: Rpc
     relayer: str
@@ -88,10 +88,12 @@ class Maintenance:
         online = sum(nodes is not None and nodes.is_online(node) for node in task.approved)
         return bool(self._has_gas) and online >= task.terms.min_seats
 
-    def get_readiness(self) -> Readiness | None:
+    def get_readiness(self) -> RoundPrerequisites | None:
         """Return what the last checks found about gas, the coordinator and nodes; None before the first."""
         nodes = self._nodes
-        found = Readiness(self._has_gas is not False, nodes is not None, nodes.online if nodes else None)
+        found = RoundPrerequisites(
+            self._has_gas is not False, nodes is not None, nodes.online if nodes else None
+        )
         return found if self._is_checked else None
 
     def run_due_checks(self) -> None:

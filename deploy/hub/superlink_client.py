@@ -27,7 +27,7 @@ _TIMEOUT_S = 30.0
 _RUN_STATUSES: dict[str, RunStatus] = {"starting": "pending", **{each: each for each in get_args(RunStatus)}}
 
 
-class Registration(BaseModel):
+class RegisteredKey(BaseModel):
     """A registered key: Flower's node ID, and the chain address that it belongs to."""
 
     id: int
@@ -37,7 +37,7 @@ class Registration(BaseModel):
 class SuperLinkNodes(BaseModel):
     """Registrations by public key, and the addresses of online nodes (None if node authentication is off)."""
 
-    keys: dict[str, Registration]
+    keys: dict[str, RegisteredKey]
     online: frozenset[str] | None
 
     def is_online(self, node: str) -> bool:

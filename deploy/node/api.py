@@ -11,7 +11,7 @@ from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.operations.routes import build_routers
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.system.sandbox import Sandbox
-from deploy.node.node import Node, serve_invites
+from deploy.node.node import NodeInstallation, serve_invites
 from deploy.node.operations import OPERATIONS
 from deploy.node.setup import get_members_folder
 from tier_global.flower.supernode.message_sandbox import build_node_sandbox
@@ -32,35 +32,35 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
 
 
 def _read_startup_settings(file: Path) -> object:
-    config = Node.load(file).config
+    config = NodeInstallation.load(file).config
     return config.hash_startup_settings(), config.api, config.ca_folder
 
 
 def _revoke_unlisted(file: Path) -> None:
-    for name in Node.load(file).revoke_unlisted_hospitals():
+    for name in NodeInstallation.load(file).revoke_unlisted_hospitals():
         print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, invite it again")
         ApiStore(file).audit_command(f"remove hospital {name}, which {file.name} no longer lists")
 
 
 def _read_health(file: Path) -> Health:
-    overview = Node.load(file).read_overview()
+    overview = NodeInstallation.load(file).read_overview()
     versions = {hospital.name: hospital.version for hospital in overview.hospitals}
     return Health(overview.problems, versions, overview.certificate_expires_unix_s)
 
 
 def _read_notify_settings(file: Path) -> NotifySettings:
-    config = Node.load(file).config
+    config = NodeInstallation.load(file).config
     sender = f"network {config.network_name or config.address}"
     return NotifySettings(sender, config.notify, config.notify_after_minutes)
 
 
 API = MachineApi(
     "Collegium node",
-    build_routers("node", OPERATIONS, Node.load),
+    build_routers("node", OPERATIONS, NodeInstallation.load),
     _configure,
     _read_startup_settings,
     _read_health,
-    lambda file: Node.load(file).list_tasks(),
+    lambda file: NodeInstallation.load(file).list_tasks(),
     _read_notify_settings,
     _revoke_unlisted,
     run_in_background=serve_invites,

@@ -30,7 +30,7 @@ from collegium.common.system.setup import enable_unit, require_systemd
 from collegium.common.system.text_file import read_text
 from contracts.protocol.invite import InvalidInviteError, Invite
 from deploy.node import setup
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from deploy.node.operations import OPERATIONS
 from deploy.node.operations.inputs import OWNER_KEY_HELP
 from deploy.node.units import render_node_units
@@ -281,5 +281,5 @@ def flock(
     serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_s), port)
 
 
-add_commands(app, "node", OPERATIONS, Node.open, _SUMMARIES)
+add_commands(app, "node", OPERATIONS, NodeInstallation.open, _SUMMARIES)
 app.add_typer(build_maintenance_app("node", "deploy.node.maintenance"))

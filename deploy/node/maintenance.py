@@ -4,7 +4,7 @@ from pathlib import Path
 
 from collegium.common.machine.backup_archive import BackupOutput, open_backup, read_entries
 from collegium.common.machine.commands import chown_subfolder, run_as_owner
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
 from collegium.common.system.privileges import find_owner
 from collegium.common.system.settings_file import update_setting
@@ -102,7 +102,7 @@ def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: Back
 def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
     """Allow this version's Flower app, and return the server's host and port."""
     if is_running(config):
-        raise ConflictError("the node is running: stop it first", "running")
+        raise MachineStateError("the node is running: stop it first", "running")
     if (bundle := installed_bundle()) not in config.allowed_bundles:
         update_setting(config.file, "allowed_bundles", [*config.allowed_bundles, bundle])
     network = Network.read(config.file)

@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 import collegium
 from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.machine.commands import validate_input
-from collegium.common.machine.errors import ConflictError, NotFoundError, translate_errors
+from collegium.common.machine.errors import MachineStateError, UnknownItemError, translate_errors
 from collegium.common.system.settings_file import update_setting
 from collegium.common.system.setup import lock_setup_folder
 from contracts.api.lifecycle import TaskStatus, Wait
@@ -104,7 +104,7 @@ class NodeTask(TaskStatus):
 
 
 @dataclass(frozen=True)
-class Node:
+class NodeInstallation:
     """A node's installation. Methods raise the errors that `translate_errors` handles."""
 
     config: NodeConfig
@@ -149,7 +149,8 @@ class Node:
             )
             for site in network.sites
         ]
-        if sum(each.is_connected and not each.validates_only for each in hospitals) < network.required_sites:
+        trainers = {site.name for site in network.training_sites}
+        if sum(each.is_connected and each.name in trainers for each in hospitals) < network.required_sites:
             problems.append("too_few_hospitals")
         return NodeOverview(
             network=network.name,
@@ -202,7 +203,7 @@ class Node:
             return None
         with lock_setup_folder(config.file.parent):
             if sent.name not in self._read_sites():
-                raise NotFoundError(f"{sent.name} is not a hospital of this network")
+                raise UnknownItemError(f"{sent.name} is not a hospital of this network")
             key = invites.accept_request(require_ca_folder(config), get_members_folder(config), sent)
         ApiStore(config.file).audit_command(f"certify hospital {sent.name} with key {key}")
         return f"{sent.name} has used its invite for the key {key}"
@@ -211,8 +212,8 @@ class Node:
         """Revoke a hospital's invite and key, which disconnects it, and take it out of `sites`.
 
         Raises:
-            NotFoundError: The hospital is unknown.
-            ConflictError: Too few sites would be left. The key is revoked all the same: it may be stolen.
+            UnknownItemError: The hospital is unknown.
+            MachineStateError: Too few sites would be left. The key is revoked all the same: it may be stolen.
         """
         check_site_name(name)
         with lock_setup_folder(self.config.file.parent):
@@ -221,11 +222,11 @@ class Node:
                 key = members.pop(name, None)
             sites = self._read_sites()
             if sites.pop(name, None) is None and key is None:
-                raise NotFoundError(f"{name} is not a hospital of this network")
+                raise UnknownItemError(f"{name} is not a hospital of this network")
             try:
                 self._write_sites(sites)
             except CommandError as error:
-                raise ConflictError(
+                raise MachineStateError(
                     f"{name} can no longer connect, but stays in `sites`, because too few would be left "
                     f"({error}); add another hospital, and remove {name} again",
                     "too_few_hospitals",
@@ -297,11 +298,13 @@ class Node:
         """Refuse an unsigned task, or a template by its digest. The hospitals and the hub learn that."""
         if isinstance(task, str):
             if task not in (each.spec_digest for each in self.list_tasks() if each.task is None):
-                raise NotFoundError(f"no template has the digest {task}; see `collegium node tasks`")
+                raise UnknownItemError(f"no template has the digest {task}; see `collegium node tasks`")
             if (said := Decisions(self.config.file).read(task)) is not None and said.status == "done":
-                raise ConflictError("the node has already sent its counts, or no longer needs to", "done")
+                raise MachineStateError("the node has already sent its counts, or no longer needs to", "done")
         elif self.config.address in connect_chain(self.config).task(task).approved:
-            raise ConflictError(f"the node has approved task {task}: revoke the approval first", "approved")
+            raise MachineStateError(
+                f"the node has approved task {task}: revoke the approval first", "approved"
+            )
         Decisions(self.config.file).write(task, "refused")
 
     def report_statistics(
@@ -311,7 +314,7 @@ class Node:
         with open_operator_client(self.config) as hub:
             spec = TaskSpec.parse(hub.template_spec(template))
         if spec.digest != template:
-            raise ConflictError(f"the hub sent the spec {spec.digest} instead", "wrong_spec")
+            raise MachineStateError(f"the hub sent the spec {spec.digest} instead", "wrong_spec")
         progress(f"asking the hospitals for their counts for {spec.name}")
         statistics = collect_statistics(spec, Network.read(self.config.file))
         if share:
@@ -331,7 +334,7 @@ class Node:
     ) -> Validation:
         """Call `report_validation`, and return the results of this network alone."""
         if round_number is None and not self.read_task(task).has_model:
-            raise ConflictError(f"no round of task {task} has produced a model yet", "no_model")
+            raise MachineStateError(f"no round of task {task} has produced a model yet", "no_model")
         progress(f"validating the model of task {task} at the hospitals")
         backend, sign_in = load_inner_backend(self.config), partial(request_token, self.config)
         try:
@@ -339,7 +342,7 @@ class Node:
                 self.config, backend, task, sign_in, repeat=repeat, round_number=round_number
             )
         except InnerJobError as error:
-            raise ConflictError(error.detail, "not_validated") from error
+            raise MachineStateError(error.detail, "not_validated") from error
         return Validation.combine({Network.read(self.config.file).name: report})
 
     def _find_outage(self, found: TaskList, default_unix_s: int = 0) -> Wait | None:
@@ -366,7 +369,7 @@ def serve_invites(file: Path, is_done: Callable[[], bool] = lambda: False) -> No
     while not is_done():
         try:
             with translate_errors():
-                message = Node.load(file).certify_invited_hospital()
+                message = NodeInstallation.load(file).certify_invited_hospital()
         except CommandError as error:
             message = f"invited hospitals cannot be certified: {sanitize_line(str(error))}"
         if message not in (None, previous):

@@ -17,7 +17,7 @@ from sqlalchemy import String, cast, select
 from collegium.common.web.errors import NotFoundError, TooLargeError
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.artifacts.tables import Grant
+from orchestrator.artifacts.tables import UploadGrant
 from orchestrator.audit.service import mask_digest
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -64,7 +64,9 @@ def has_expired(unit: UnitOfWork, store: ArtifactStore, digest: str) -> bool:
 def is_proposed_again(unit: UnitOfWork, digest: str) -> bool:
     """Return whether a round that may still accept this proposal has opened it, or got its upload."""
     projection = unit[ProjectionRepository]
-    uploads = select(Grant.task, Grant.round).where(cast(Grant.files, String).contains(mask_digest(digest)))
+    uploads = select(UploadGrant.task, UploadGrant.round).where(
+        cast(UploadGrant.files, String).contains(mask_digest(digest))
+    )
     rounds = [projection.round(task, number) for task, number in unit.execute(uploads)]
     rounds += (
         state for state in projection.find_rounds_by_artifact(digest) if _list_proposers(state, digest)

@@ -14,7 +14,7 @@ from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task.proposal import get_proposal_format
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.artifacts.tables import Grant
+from orchestrator.artifacts.tables import UploadGrant
 from orchestrator.audit.service import mask_digest
 from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
 from orchestrator.database import Database
@@ -71,12 +71,12 @@ class Grants:
         )
         with self.database.write() as unit:
             files = []
-            if (last := unit.get(Grant, (task, node))) is not None:
+            if (last := unit.get(UploadGrant, (task, node))) is not None:
                 unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=GRANT))
                 files = last.files if last.round == round_number else []
             issuers = collect_issuers(unit, by, self.tokens.clock.now_unix_s())
             token = self.tokens.add(unit, request, issued_by=by.name, issuers=issuers)
-            unit.merge(Grant(task, node, round_number, token.token, max_bytes, files))
+            unit.merge(UploadGrant(task, node, round_number, token.token, max_bytes, files))
         return GrantResponse(secret=token.secret)
 
     def authorize_upload(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
@@ -94,7 +94,7 @@ class Grants:
             TooLargeError: The size is unknown, or larger than a proposal file.
         """
         with self.database.write() as unit:
-            grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
+            grant = unit.scalar(select(UploadGrant).filter_by(token=principal.token, node=principal.node))
             if principal.name != GRANT or grant is None or not grant.max_bytes:
                 raise NotAllowedError(
                     "a node stores files only with the grant of a proposer", code="no_grant"

@@ -11,7 +11,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import mask_digest
 from orchestrator.audit.usage import UsageRepository, require_change_quota, require_within_quota
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.common.errors import ProposalDeletedError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access import permissions
@@ -28,7 +28,7 @@ class ArtifactService:
     database: Database
     store: ArtifactStore
     grants: Grants
-    clock: Clock
+    clock: WallClock
     daily_bytes: int
     """Upload quota per account and day."""
     is_plugin: Callable[[UnitOfWork, str], bool] = lambda _unit, _digest: False

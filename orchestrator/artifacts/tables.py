@@ -3,10 +3,10 @@
 from sqlalchemy import JSON
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, Record
+from collegium.common.database.base import Address, DataclassTable
 
 
-class Grant(Record):
+class UploadGrant(DataclassTable):
     """A node's upload allowance in the latest round of a task that it was drawn for."""
 
     __tablename__ = "grants"

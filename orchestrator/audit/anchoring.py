@@ -15,7 +15,7 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent, is_retry_due
 from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import AnchorEpoch
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 
 _EARLY_PARTS = 4
@@ -27,7 +27,7 @@ class AuditAnchoring:
     """Closes an epoch `epoch_s` after its first row, or after a quarter of that once it has `epoch_rows`."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
     epoch_s: int
     epoch_rows: int
 

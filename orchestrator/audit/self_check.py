@@ -15,8 +15,8 @@ from contracts.audit.log import AuditRow, epoch_root
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.anchoring import is_anchored
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditCheck, AuditEpoch
-from orchestrator.common.clock import Clock
+from orchestrator.audit.tables import AuditCheckProgress, AuditEpoch
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 
 _Fault = tuple[Literal["missing", "changed"], int]
@@ -30,7 +30,7 @@ class AuditSelfCheck:
     """Verifies the whole log once a day, and new rows as they arrive."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def run_once(self) -> None:
         """Verify the next batch of audit rows against the hash chain and Merkle roots; store the progress.
@@ -71,22 +71,24 @@ class AuditSelfCheck:
         return AuditStateResponse(**asdict(check), rows=rows, anchored_rows=anchored_rows)
 
 
-def _stored(unit: UnitOfWork) -> AuditCheck:
+def _stored(unit: UnitOfWork) -> AuditCheckProgress:
     """Return a detached copy of the check's state, so that changing it does not flush to the database."""
-    row = unit.execute(select(AuditCheck.__table__)).mappings().first()
-    return AuditCheck(begun_unix_s=0) if row is None else AuditCheck(**row)
+    row = unit.execute(select(AuditCheckProgress.__table__)).mappings().first()
+    return AuditCheckProgress(begun_unix_s=0) if row is None else AuditCheckProgress(**row)
 
 
-def _store(unit: UnitOfWork, check: AuditCheck) -> None:
-    unit.execute(delete(AuditCheck))
+def _store(unit: UnitOfWork, check: AuditCheckProgress) -> None:
+    unit.execute(delete(AuditCheckProgress))
     unit.add(check)
 
 
-def _restarted(before: AuditCheck, now_unix_s: int) -> AuditCheck:
-    return AuditCheck(begun_unix_s=now_unix_s, known_row=before.known_row, known_hash=before.known_hash)
+def _restarted(before: AuditCheckProgress, now_unix_s: int) -> AuditCheckProgress:
+    return AuditCheckProgress(
+        begun_unix_s=now_unix_s, known_row=before.known_row, known_hash=before.known_hash
+    )
 
 
-def _advance(unit: UnitOfWork, check: AuditCheck) -> None:
+def _advance(unit: UnitOfWork, check: AuditCheckProgress) -> None:
     """Verify one slice, stopping at the first fault."""
     log, done = unit[AuditRepository], check.checked_rows
     found = log.search(max(0, done - 1), 1 << 53, SLICE_ROWS + 1)
@@ -98,7 +100,7 @@ def _advance(unit: UnitOfWork, check: AuditCheck) -> None:
         check.fault, check.fault_row = fault
 
 
-def _follow(check: AuditCheck, rows: list[AuditRow]) -> _Fault | None:
+def _follow(check: AuditCheckProgress, rows: list[AuditRow]) -> _Fault | None:
     """Verify the hash chain of `rows`, which start with the last row already checked, if any."""
     before = rows.pop(0) if check.checked_rows and rows else None
     if check.checked_rows and (before is None or before.number != check.checked_rows):
@@ -116,7 +118,7 @@ def _follow(check: AuditCheck, rows: list[AuditRow]) -> _Fault | None:
     return None
 
 
-def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | None:
+def _against_roots(unit: UnitOfWork, check: AuditCheckProgress, done: int) -> _Fault | None:
     """Verify the roots of epochs that end in this slice, and find epochs beyond the end of the log."""
     ending = select(AuditEpoch).where(AuditEpoch.last > done).order_by(AuditEpoch.first)
     for epoch in unit.scalars(

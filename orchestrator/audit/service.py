@@ -11,7 +11,7 @@ from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_change_quota
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 
@@ -46,7 +46,7 @@ class AuditedDatabase:
     """A `Database` that adds an audit row to every write transaction that changes state."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def read(self) -> AbstractContextManager[UnitOfWork]:
         """Open a read-only transaction with a consistent snapshot."""

@@ -5,10 +5,10 @@ from typing import Literal
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Base, DigestText, Record
+from collegium.common.database.base import Base, DataclassTable, DigestText
 
 
-class AuditEpoch(Record):
+class AuditEpoch(DataclassTable):
     """A range of rows whose Merkle root has been queued for the chain."""
 
     __tablename__ = "audit_epochs"
@@ -19,7 +19,7 @@ class AuditEpoch(Record):
     closed_unix_s: Mapped[int]
 
 
-class AuditCheck(Record):
+class AuditCheckProgress(DataclassTable):
     """The single row that holds the progress of the integrity check. See `AuditStateResponse`."""
 
     __tablename__ = "audit_check"

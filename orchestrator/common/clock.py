@@ -4,7 +4,7 @@ import time
 from typing import Protocol
 
 
-class Clock(Protocol):
+class WallClock(Protocol):
     """Source of wall-clock time."""
 
     def now_unix_s(self) -> int:

@@ -27,9 +27,9 @@ from contracts.api.council import GovernanceActionResponse
 from contracts.api.enrolment import EnrolmentDecisionResponse
 from contracts.api.nodes import NodeResponse
 from contracts.errors import ProtocolError
-from orchestrator.dashboard.html_route import HtmlRoute, Problem
+from orchestrator.dashboard.html_route import HtmlRoute, PageError
 from orchestrator.dashboard.rendering import render
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import get_operation_id
@@ -60,10 +60,10 @@ class PageContext:
         return permissions.may(self.session, operation)
 
     @contextmanager
-    def read_consortium(self) -> Iterator[Consortium]:
+    def read_consortium(self) -> Iterator[ConsortiumView]:
         """Open a read transaction and yield a consistent snapshot of the council, nodes and tasks."""
         with self.services.database.read() as unit:
-            yield Consortium(unit, self.services.clock)
+            yield ConsortiumView(unit, self.services.clock)
 
     def render(self, template: str, status: int = 200, /, **values: object) -> Response:
         """Render a dashboard page as an HTML response. The template gets this context as `ctx`.
@@ -118,7 +118,7 @@ class PageContext:
             ProtocolError,
             ValidationError,
         ) as error:
-            problem = Problem.from_error(error)
+            problem = PageError.from_error(error)
             set_refusal_reason(problem.code)
             status = error.status if isinstance(error, ApiError) else 422
             return self.render(template, status, **values, problem=problem)

@@ -56,7 +56,7 @@ Handler = Callable[[Request], Coroutine[Any, Any, Response]]
 
 
 @dataclass(frozen=True)
-class Problem:
+class PageError:
     """An error as shown on a page.
 
     Attributes:
@@ -170,7 +170,7 @@ def get_return_path(request: Request) -> str:
 def _error_page(request: Request, error: ApiError) -> Response:
     set_refusal_reason(error.code)
     response = render(
-        request, "error", error.status, status=int(error.status), problem=Problem.from_error(error)
+        request, "error", error.status, status=int(error.status), problem=PageError.from_error(error)
     )
     if isinstance(error, TooManyRequestsError):
         response.headers["Retry-After"] = str(error.retry_after_s)

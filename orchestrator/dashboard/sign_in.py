@@ -13,7 +13,7 @@ from orchestrator.dashboard.html_route import (
     RETURN_COOKIE,
     SESSION_COOKIE,
     HtmlRoute,
-    Problem,
+    PageError,
     get_return_path,
 )
 from orchestrator.dashboard.rendering import render
@@ -126,7 +126,7 @@ def render_sign_in_page(request: Request, error: ApiError | None) -> Response:
         request,
         "sign_in/login",
         200 if error is None else 401,
-        problem=None if error is None else Problem.from_error(error),
+        problem=None if error is None else PageError.from_error(error),
         has_provider=services[AppOptions].identity_provider is not None,
         has_passkeys=get_passkey_service(services).is_supported,
     )

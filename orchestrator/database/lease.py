@@ -16,7 +16,7 @@ from sqlalchemy import select
 
 from collegium.common.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from collegium.common.web.errors import ApiError
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import ONLY_ROW, Lease
 
@@ -68,7 +68,7 @@ class WorkerLease:
     """One worker's handle on the lease."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
     holder: str
     duration_s: int
     _lease: Lease | None = field(default=None, init=False)

@@ -7,14 +7,14 @@ from pathlib import Path
 from sqlalchemy import MetaData, String, Text, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.common.database.base import Base, Record
+from collegium.common.database.base import Base, DataclassTable
 
 ONLY_ROW = 1
 """The primary key of the lease."""
 SUBJECTS = ("certificates", "coordinator", "disk", "gas", "nodes", "notifications", "tokens")
 
 
-class Lease(Record):
+class Lease(DataclassTable):
     """The single row that holds the lease's owner, fencing token and expiry."""
 
     __tablename__ = "worker_lease"
@@ -28,7 +28,7 @@ class Lease(Record):
     expires_unix_s: Mapped[int]
 
 
-class WarningRecord(Record):
+class WarningRecord(DataclassTable):
     """The current warning on one subject. It is public through `/readyz`, so it must not contain paths."""
 
     __tablename__ = "alerts"

@@ -12,7 +12,7 @@ from typing import Literal
 from sqlalchemy import select
 
 from collegium.common.web.errors import UnauthenticatedError
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.sessions import find_session, store_session
 from orchestrator.identity.tables import ChallengeKeyRow
@@ -40,7 +40,7 @@ class Challenges:
     """Issues and checks single-use challenges. Those of one `purpose` are invalid for the other."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
     purpose: Literal["node", "passkey"]
 
     def issue(self, subject: int) -> Challenge:

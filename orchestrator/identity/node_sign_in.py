@@ -14,7 +14,7 @@ from contracts.protocol.sign_in import SignIn
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.common.errors import BadSignatureError
 from orchestrator.database import Database
 from orchestrator.identity.challenges import CHALLENGE_S, Challenge, Challenges
@@ -30,7 +30,7 @@ class NodeSignInService:
     """Issues and redeems sign-in challenges. `public_url` is part of the text that nodes sign."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
     tokens: TokenService
     deployment: Deployment
     public_url: str

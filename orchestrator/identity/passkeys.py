@@ -31,7 +31,7 @@ from collegium.common.web.errors import (
     UnauthenticatedError,
     UnprocessableError,
 )
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.challenges import Challenge, Challenges
 from orchestrator.identity.revocation import collect_issuers
@@ -51,7 +51,7 @@ class PasskeyService:
     """Runs the WebAuthn registration and authentication ceremonies."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
     public_url: str
 
     @property

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 
 from sqlalchemy import delete, select
 
-from collegium.common.access.credentials import TOKEN_KIND, Lineage
+from collegium.common.access.credentials import TOKEN_KIND, CredentialTree
 from collegium.common.web.errors import NotAllowedError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
@@ -14,7 +14,7 @@ from orchestrator.identity.tables import PasskeyRecord, SessionRecord, TokenReco
 from orchestrator.web.access.principal import Principal
 
 Issuer = TokenRecord | SessionRecord | PasskeyRecord | UserRecord
-LINEAGE = Lineage(
+LINEAGE = CredentialTree(
     {TokenRecord: TOKEN_KIND, SessionRecord: "session", PasskeyRecord: "passkey", UserRecord: "user"},
     all_tables,
 )

@@ -15,7 +15,7 @@ from collegium.common.web.errors import NotFoundError, UnauthenticatedError
 from collegium.common.web.keyset import Key, Page
 from collegium.common.web.tokens import hash_secret
 from contracts.api.identity import SessionResponse, TicketResponse
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
@@ -30,7 +30,7 @@ class SessionService:
     """Opens, checks and closes browser sessions."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def open(self, holder: Principal) -> str:
         """Open a session and return its secret, which goes into the cookie and nowhere else.

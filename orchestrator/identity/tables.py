@@ -6,7 +6,7 @@ from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column, relationship
 
 from collegium.common.access.credentials import UNIQUE_IDS, ApiToken, Credential, DerivedRecord
-from collegium.common.database.base import Address, Base, Record, RowNumber
+from collegium.common.database.base import Address, Base, DataclassTable, RowNumber
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import Principal
 
@@ -66,7 +66,7 @@ class PasskeyRecord(DerivedRecord):
     used_unix_s: Mapped[int | None] = mapped_column(default=None)
 
 
-class UserRecord(Record):
+class UserRecord(DataclassTable):
     """A dashboard user. `subject` is the identity provider's subject, or the name for passkey users."""
 
     __tablename__ = "users"

@@ -23,7 +23,7 @@ from contracts.api.base import Name, StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord
@@ -76,7 +76,7 @@ class TokenService:
     """Issues, authenticates, rotates and revokes API tokens."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     @cached_property
     def _lookups(self) -> Batcher[str, Principal | None]:

@@ -13,7 +13,7 @@ from collegium.common.web.keyset import Key, Page
 from contracts.api.identity import TicketResponse, UserResponse
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
@@ -43,7 +43,7 @@ class UserService:
     """Manages users, their passkeys and their sign-in links."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def add(self, caller: Principal, request: UserCreateRequest) -> UserResponse:
         """Create a user, who then needs a sign-in link to register a passkey.

@@ -5,10 +5,10 @@ from typing import Any
 from sqlalchemy import Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DigestText, Record
+from collegium.common.database.base import Address, DataclassTable, DigestText
 
 
-class ValidationReport(Record):
+class ValidationReport(DataclassTable):
     """A network's latest `NetworkValidation` of a model, as JSON."""
 
     __tablename__ = "validation_reports"
@@ -20,7 +20,7 @@ class ValidationReport(Record):
     report: Mapped[str] = mapped_column(Text)
 
 
-class ValidationRecord(Record):
+class ValidationRecord(DataclassTable):
     """The `Validation` that a model's reports add up to, as JSON. It has addresses in place of names."""
 
     __tablename__ = "validations"

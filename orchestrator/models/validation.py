@@ -17,7 +17,7 @@ from contracts.validation.results import Validation
 from contracts.validation.statistics import NetworkValidation
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -33,7 +33,7 @@ class ValidationService:
     """Records the networks' reports, and publishes an event for each new result."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
     _limiter: RateLimiter = field(default_factory=lambda: RateLimiter(REPORT_BURST, REPORT_INTERVAL_S))
 
     def record(self, task: int, node: str, report: NetworkValidation) -> None:

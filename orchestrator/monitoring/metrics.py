@@ -23,11 +23,11 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.common.batcher import Batcher
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.tables import SUBJECTS, load_warnings
 from orchestrator.events.feed import EventFeed
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.rounds.aggregates import list_forged_rounds
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
@@ -75,7 +75,7 @@ class HubCollector(Collector):
     database: Database
     artifacts: ArtifactStore
     feed: EventFeed
-    clock: Clock
+    clock: WallClock
     _usage: StoreUsage | None = None
     _usage_unix_s: int = 0
 
@@ -99,7 +99,7 @@ class HubCollector(Collector):
     def collect_database(self) -> Iterator[Metric]:
         """Yield the metrics that come from the database."""
         with self.database.read() as unit:
-            consortium = Consortium(unit, self.clock)
+            consortium = ConsortiumView(unit, self.clock)
             yield from _database_metrics(unit, consortium.now_unix_s)
             yield from WaitCollector(consortium.list_statuses(), consortium.now_unix_s).collect()
 

@@ -12,7 +12,7 @@ from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import UnitOfWork
 from orchestrator.models.queries import ValidationRepository
 from orchestrator.rounds.responses import build_round_response
@@ -22,7 +22,7 @@ from orchestrator.tasks.responses import build_task_responses
 from orchestrator.tasks.tables import WaitRecord
 
 
-class Consortium:
+class ConsortiumView:
     """The consortium's state within one read transaction.
 
     Turns on the repositories' caches, so that later reads of the council, nodes, tasks and names in the same
@@ -33,7 +33,7 @@ class Consortium:
         clock: Source of the snapshot's current time.
     """
 
-    def __init__(self, unit: UnitOfWork, clock: Clock) -> None:
+    def __init__(self, unit: UnitOfWork, clock: WallClock) -> None:
         self.unit, self.now_unix_s = unit, clock.now_unix_s()
         self.chain = unit[ProjectionRepository]
         self.chain.preload()

@@ -4,14 +4,14 @@ from collections.abc import Iterator
 
 from collegium.common.notifications.notices import Notice, list_task_notices, quote_name
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.overview import build_overview
 from orchestrator.web.access.principal import Principal
 
 _ADMIN = Principal("notifications", "admin", 0)
 
 
-def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) -> list[Notice]:
+def list_notices(consortium: ConsortiumView, public_url: str, stuck_after_s: int) -> list[Notice]:
     """Return the notices that apply now.
 
     Args:
@@ -38,7 +38,7 @@ def list_notices(consortium: Consortium, public_url: str, stuck_after_s: int) ->
     return notices + list_task_notices(consortium.list_statuses(), consortium.now_unix_s, stuck_after_s)
 
 
-def _list_absences(consortium: Consortium, public_url: str) -> Iterator[Notice]:
+def _list_absences(consortium: ConsortiumView, public_url: str) -> Iterator[Notice]:
     """Yield a notice for each network that a task's last two rounds went on without. It causes no wait."""
     chain = consortium.unit[ProjectionRepository]
     for task in (each for each in chain.tasks() if not each.is_over):

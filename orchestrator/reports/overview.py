@@ -11,7 +11,7 @@ from contracts.api.nodes import NetworkStatusResponse
 from contracts.api.overview import OverviewResponse
 from contracts.api.tasks import TaskResponse
 from contracts.protocol.terms import DAY_S
-from orchestrator.audit.tables import AuditCheck
+from orchestrator.audit.tables import AuditCheckProgress
 from orchestrator.chain.rpc_health.tables import EndpointHealth
 from orchestrator.database.tables import WarningRecord
 from orchestrator.governance.council.queries import GovernanceActionRepository
@@ -19,7 +19,7 @@ from orchestrator.governance.council.rules import filter_member_signatures
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.rounds.aggregates import list_forged_rounds
 from orchestrator.rounds.comments import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
@@ -40,7 +40,7 @@ _REQUIRED_PERMISSIONS: dict[str, str] = {
 }
 
 
-def build_overview(consortium: Consortium, reader: Principal) -> OverviewResponse:
+def build_overview(consortium: ConsortiumView, reader: Principal) -> OverviewResponse:
     """Return the pending decisions and the problems that a caller may see, most urgent first.
 
     An operator gets the decisions that its network has to make; other callers get those for admins.
@@ -107,7 +107,7 @@ def find_network_problems(node: str, status: NetworkStatusResponse, now_unix_s: 
     return found
 
 
-def find_unsigned_actions(consortium: Consortium) -> Iterator[DetailedWait]:
+def find_unsigned_actions(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     """Yield a wait for each recent governance action that still needs signatures."""
     council, head = consortium.chain.council(), consortium.chain.last_block()
     if council is None or head is None:
@@ -127,7 +127,7 @@ def find_unsigned_actions(consortium: Consortium) -> Iterator[DetailedWait]:
             )
 
 
-def _find_fines(consortium: Consortium, reader: Principal) -> Iterator[DetailedWait]:
+def _find_fines(consortium: ConsortiumView, reader: Principal) -> Iterator[DetailedWait]:
     """Yield the fines that the operator has not explained or, for other callers, that no admin has upheld."""
     has_money = any(task.treasury for task in consortium.tasks.values())
     fined = [
@@ -153,11 +153,11 @@ def _find_fines(consortium: Consortium, reader: Principal) -> Iterator[DetailedW
             )
 
 
-def _list_ongoing(consortium: Consortium) -> list[TaskResponse]:
+def _list_ongoing(consortium: ConsortiumView) -> list[TaskResponse]:
     return [task for task in consortium.tasks.values() if task.status in ("active", "paused")]
 
 
-def _find_requests(consortium: Consortium, node: str, decided: set[int]) -> Iterator[DetailedWait]:
+def _find_requests(consortium: ConsortiumView, node: str, decided: set[int]) -> Iterator[DetailedWait]:
     """Yield the tasks that a network was asked to approve, and has not decided on."""
     for task in _list_ongoing(consortium):
         has_responded = node in task.approved or task.task in decided
@@ -167,7 +167,7 @@ def _find_requests(consortium: Consortium, node: str, decided: set[int]) -> Iter
             )
 
 
-def _find_idle_tasks(consortium: Consortium) -> Iterator[DetailedWait]:
+def _find_idle_tasks(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     """Yield the tasks that are paused, or that too few networks have approved."""
     for task in _list_ongoing(consortium):
         if task.status == "paused":
@@ -182,14 +182,14 @@ def _find_idle_tasks(consortium: Consortium) -> Iterator[DetailedWait]:
             )
 
 
-def _find_stalled_tasks(consortium: Consortium) -> Iterator[DetailedWait]:
+def _find_stalled_tasks(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     """Yield the oldest blocking wait of each task that should be running."""
     for task in consortium.tasks.values():
         if task.status == "active" and not task.forged_round and not consortium.lacks_approvals(task):
             yield from consortium.blocking_waits(task)[:1]
 
 
-def _find_silent_chain(consortium: Consortium) -> Iterator[DetailedWait]:
+def _find_silent_chain(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     if (head := consortium.chain.last_block()) is None:
         yield DetailedWait(party="chain", cause="no_blocks")
     # Some chains produce no blocks while idle, so silence matters only during a round.
@@ -198,7 +198,7 @@ def _find_silent_chain(consortium: Consortium) -> Iterator[DetailedWait]:
 
 
 def _load_stored(
-    consortium: Consortium, reader: Principal
+    consortium: ConsortiumView, reader: Principal
 ) -> tuple[defaultdict[str, list[DetailedWait]], set[int]]:
     """Return the waits in the hub's small tables by cause, and the tasks that the caller has decided on.
 
@@ -230,7 +230,9 @@ def _load_stored(
             detail=runs.error,
             since_unix_s=runs.changed_unix_s,
         ).where(runs.id.in_(newest_runs), runs.status.in_(("failed", "lost"))),
-        _row("hub", "audit_failed", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
+        _row("hub", "audit_failed", number=AuditCheckProgress.fault_row).where(
+            AuditCheckProgress.fault.is_not(None)
+        ),
         _row("chain", "endpoint_failed", detail=EndpointHealth.fault).where(
             EndpointHealth.fault.is_not(None)
         ),

@@ -20,7 +20,7 @@ from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.models.routes import ModelInQuery
 from orchestrator.options import AppOptions
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.evidence import EvidenceService
 from orchestrator.reports.overview import build_overview
 from orchestrator.reports.processing_record import build_processing_record
@@ -72,7 +72,9 @@ def get_processing_record(task: TaskInPath, services: ServicesDep) -> Processing
 def get_study_report(task: TaskInPath, services: ServicesDep, model: ModelInQuery = None) -> HTMLResponse:
     """Get a validated model's study report: one HTML file, organised by the TRIPOD+AI checklist."""
     with services.database.read() as unit:
-        study = build_study(Consortium(unit, services.clock), services[ArtifactService].store, task, model)
+        study = build_study(
+            ConsortiumView(unit, services.clock), services[ArtifactService].store, task, model
+        )
     return HTMLResponse(study.render(), headers={"Content-Security-Policy": CONTENT_SECURITY_POLICY})
 
 
@@ -80,7 +82,7 @@ def get_study_report(task: TaskInPath, services: ServicesDep, model: ModelInQuer
 def get_overview(services: ServicesDep, caller: Caller) -> OverviewResponse:
     """Get the caller's pending decisions and the hub's problems, as on the dashboard's first page."""
     with services.database.read() as unit:
-        return build_overview(Consortium(unit, services.clock), caller)
+        return build_overview(ConsortiumView(unit, services.clock), caller)
 
 
 @router.get("/tasks/{task}/rounds/{round_number}/progress", tags=["rounds"])

@@ -7,10 +7,10 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.service import build_model_card
 from orchestrator.models.validation import require_validation
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 
 
-def build_study(consortium: Consortium, artifacts: ArtifactStore, task: int, model: str | None) -> Study:
+def build_study(consortium: ConsortiumView, artifacts: ArtifactStore, task: int, model: str | None) -> Study:
     """Return the study of a task's model, by default of the latest.
 
     Raises:
@@ -41,7 +41,7 @@ def build_study(consortium: Consortium, artifacts: ArtifactStore, task: int, mod
     )
 
 
-def list_missing_networks(consortium: Consortium, card: ModelCardResponse) -> list[str]:
+def list_missing_networks(consortium: ConsortiumView, card: ModelCardResponse) -> list[str]:
     """Return the nodes that approve a model's task or proposed in it, but have not validated the model."""
     expected = {*consortium.task(card.model.task).approved, *(each.node for each in card.networks)}
     reported = card.model.validation.nodes if card.model.validation else ()

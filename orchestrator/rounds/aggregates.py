@@ -16,7 +16,7 @@ from orchestrator.chain.projection.documents import DocumentStore
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.state import RoundState, build_state_key
 from orchestrator.chain.projection.tables import LABELS
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, Repository, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -83,7 +83,7 @@ def list_forged_rounds(unit: UnitOfWork, now_unix_s: int) -> list[DetailedWait]:
     return found
 
 
-def announce_forged_rounds(database: Database, clock: Clock) -> None:
+def announce_forged_rounds(database: Database, clock: WallClock) -> None:
     """Emit one `round.forged` event for each forged round."""
     with database.read() as unit:
         if all(record.is_announced for _, record in unit[AggregateRepository].mismatches):

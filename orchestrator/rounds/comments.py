@@ -12,7 +12,7 @@ from contracts.api.rounds import CommentKind, CommentResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -33,7 +33,7 @@ class CommentService:
     """Stores comments. A new comment replaces an earlier one of the same kind and subject."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def add(
         self, caller: Principal, kind: CommentKind, subject: tuple[int, int, str], request: CommentRequest

@@ -9,12 +9,12 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState, RoundState, VoteState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import UnitOfWork
 
 
 def build_round_responses(
-    unit: UnitOfWork, states: Sequence[RoundState], clock: Clock
+    unit: UnitOfWork, states: Sequence[RoundState], clock: WallClock
 ) -> tuple[RoundResponse, ...]:
     """Build the responses for several rounds, including the hub's gas usage.
 

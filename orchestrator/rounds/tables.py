@@ -3,13 +3,13 @@
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DigestText, Record
+from collegium.common.database.base import Address, DataclassTable, DigestText
 from contracts.api.lifecycle import AbsenceCause
 from contracts.api.rounds import CommentKind
 from orchestrator.chain.projection.tables import DocumentKey
 
 
-class AbsenceNote(Record):
+class AbsenceNote(DataclassTable):
     """Why a drawn node has not completed a phase, according to the round coordinator or the worker."""
 
     __tablename__ = "absence_notes"
@@ -22,7 +22,7 @@ class AbsenceNote(Record):
     since_unix_s: Mapped[int]
 
 
-class AggregateRecord(Record):
+class AggregateRecord(DataclassTable):
     """A round's aggregate. `digest` is zero if the accepted proposals have no valid one."""
 
     __tablename__ = "round_aggregates"
@@ -38,7 +38,7 @@ class AggregateRecord(Record):
 MAX_CHARACTERS = 500
 
 
-class Comment(Record):
+class Comment(DataclassTable):
     """The latest comment of one kind about a node in a task or round."""
 
     __tablename__ = "comments"

@@ -5,14 +5,14 @@ from typing import Any
 from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DigestText, Record
+from collegium.common.database.base import Address, DataclassTable, DigestText
 from contracts.api.lifecycle import Party, WaitCause
 
 NO_TASK = 0
 """The task number of a report about a template."""
 
 
-class SpecMetadata(Record):
+class SpecMetadata(DataclassTable):
     """Off-chain data about a task spec. `task_template` is set while the spec is a template."""
 
     __tablename__ = "spec_metadata"
@@ -26,7 +26,7 @@ class SpecMetadata(Record):
     plugin_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
 
 
-class TemplateStatistics(Record):
+class TemplateStatistics(DataclassTable):
     """A network's latest `DatasetStatistics` for a task template."""
 
     __tablename__ = "template_statistics"
@@ -37,7 +37,7 @@ class TemplateStatistics(Record):
     statistics: Mapped[dict[str, Any]] = mapped_column(JSON)
 
 
-class TaskReport(Record):
+class TaskReport(DataclassTable):
     """A network's latest `NetworkTask`. It proves nothing, so a change is not audited."""
 
     __tablename__ = "task_reports"
@@ -51,7 +51,7 @@ class TaskReport(Record):
     report: Mapped[dict[str, Any]] = mapped_column(JSON)
 
 
-class WaitRecord(Record):
+class WaitRecord(DataclassTable):
     """For whom a task waits, why and since when. `node` is empty unless the party is a network."""
 
     __tablename__ = "task_waits"

@@ -4,7 +4,7 @@ from typing import Annotated, Protocol, TypeVar, cast
 
 from fastapi import Depends, Request
 
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 from orchestrator.web.access.principal import Principal
 
@@ -28,7 +28,7 @@ class Services:
         *others: All other services.
     """
 
-    def __init__(self, database: Database, clock: Clock, tokens: Tokens, *others: object) -> None:
+    def __init__(self, database: Database, clock: WallClock, tokens: Tokens, *others: object) -> None:
         self.database = database
         self.clock = clock
         self.tokens = tokens

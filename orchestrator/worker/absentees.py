@@ -14,7 +14,7 @@ from orchestrator.chain.outbox.rules import is_retry_due
 from orchestrator.chain.ports import EndPhaseEarly
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.members.tables import Contact
 from orchestrator.rounds.aggregates import AggregateRepository
@@ -22,7 +22,7 @@ from orchestrator.rounds.tables import AbsenceNote
 from orchestrator.tasks.lifecycle import list_awaited, load_reports
 from orchestrator.worker.reconciler.rules import PlannedCall
 from orchestrator.worker.reconciler.service import queue_call
-from orchestrator.worker.waits import HOSPITAL_PHASES, Readiness, find_reported_cause
+from orchestrator.worker.waits import HOSPITAL_PHASES, RoundPrerequisites, find_reported_cause
 
 GRACE_S = 25
 """Grace period before an absent network is left out. Noticing that a node is off takes up to 32 s more.
@@ -61,8 +61,8 @@ class AbsenteeTracker:
     """
 
     database: Database
-    clock: Clock
-    get_readiness: Callable[[], Readiness | None]
+    clock: WallClock
+    get_readiness: Callable[[], RoundPrerequisites | None]
     _checked_unix_s: int = 0
     _outage_unix_s: int = 0
     _absences: dict[int, dict[str, _Absence]] = field(default_factory=dict)
@@ -85,7 +85,9 @@ class AbsenteeTracker:
         for state in stalled:
             self._end_phase(state, now_unix_s)
 
-    def _find_stalled(self, unit: UnitOfWork, readiness: Readiness, now_unix_s: int) -> Iterator[RoundState]:
+    def _find_stalled(
+        self, unit: UnitOfWork, readiness: RoundPrerequisites, now_unix_s: int
+    ) -> Iterator[RoundState]:
         chain = unit[ProjectionRepository]
         for task in chain.tasks():
             state = chain.round(task.task, task.rounds_requested) if task.has_open_round else None
@@ -121,7 +123,7 @@ def _plan(state: RoundState) -> PlannedCall:
 
 
 def _find_absent(
-    unit: UnitOfWork, task: TaskState, state: RoundState, readiness: Readiness, now_unix_s: int
+    unit: UnitOfWork, task: TaskState, state: RoundState, readiness: RoundPrerequisites, now_unix_s: int
 ) -> Iterator[tuple[str, AbsenceCause]]:
     reports = load_reports(unit, task.terms.spec_digest, task.task)
     for node in state.seats:

@@ -7,7 +7,7 @@ from sqlalchemy import delete
 
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.tables import ActionRecord
@@ -21,7 +21,7 @@ INVITE_RETENTION_S = 30 * DAY_S
 """How long an unused invite is kept after it expires."""
 
 
-def delete_expired_rows(database: Database, clock: Clock) -> None:
+def delete_expired_rows(database: Database, clock: WallClock) -> None:
     """Delete old events, runs, governance actions, invites, tokens, sessions and usage counters.
 
     Runs in one transaction.

@@ -10,7 +10,7 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import mark_reorganised
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, translate_chain_event
@@ -61,7 +61,7 @@ class Indexer:
 
     database: Database
     reader: ChainReader
-    clock: Clock
+    clock: WallClock
     first_block: int
     confirmations: int
     until: Block | None = None

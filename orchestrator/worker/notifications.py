@@ -7,10 +7,10 @@ from sqlalchemy import delete
 
 from collegium.common.notifications.notifier import INTERVAL_S, Notifier
 from collegium.common.system.clock import has_elapsed
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 from orchestrator.database.tables import WarningRecord, load_warnings
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.notices import list_notices
 
 _SUBJECT = "notifications"
@@ -32,7 +32,7 @@ class HubNotifications:
     """
 
     def __init__(
-        self, urls: Sequence[str], database: Database, clock: Clock, public_url: str, stuck_after_s: int
+        self, urls: Sequence[str], database: Database, clock: WallClock, public_url: str, stuck_after_s: int
     ) -> None:
         self._notifier = Notifier(urls, "hub", database, clock.now_unix_s)
         self._database, self._clock, self._is_enabled = database, clock, bool(urls)
@@ -54,7 +54,7 @@ class HubNotifications:
     def send_due(self) -> None:
         """Send the notices that have not been sent yet, and set or clear the warning."""
         with self._database.read() as unit:
-            consortium, has_warning = Consortium(unit, self._clock), _SUBJECT in load_warnings(unit)
+            consortium, has_warning = ConsortiumView(unit, self._clock), _SUBJECT in load_warnings(unit)
             notices = (
                 list_notices(consortium, self._public_url, self._stuck_after_s) if self._is_enabled else []
             )

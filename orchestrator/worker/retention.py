@@ -16,7 +16,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import mask_digest
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.rounds.aggregates import AggregateRepository
@@ -45,7 +45,7 @@ class RetentionService:
 
     database: Database
     artifacts: ArtifactStore
-    clock: Clock
+    clock: WallClock
     retention_s: int
 
     def sweep(self) -> list[str]:

@@ -25,7 +25,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -56,7 +56,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Readiness:
+class RoundPrerequisites:
     """The hub's off-chain prerequisites for a round. `online` is None if every node counts as such."""
 
     has_gas: bool = True
@@ -90,9 +90,9 @@ class WaitTracker:
     """
 
     database: Database
-    clock: Clock
+    clock: WallClock
     stuck_after_s: int
-    get_readiness: Callable[[], Readiness | None] = Readiness
+    get_readiness: Callable[[], RoundPrerequisites | None] = RoundPrerequisites
     _checked_unix_s: int | None = None
     _idle: dict[int, tuple[int, int]] = field(default_factory=dict)
     """For each task whose next step is the hub's or the chain's: its last block, and since when."""
@@ -136,7 +136,7 @@ class WaitTracker:
     def _find_all(
         self,
         unit: UnitOfWork,
-        readiness: Readiness,
+        readiness: RoundPrerequisites,
         seats: Mapping[int, Collection[str]],
         known: Mapping[tuple[int, str, str, str], WaitRecord],
         now_unix_s: int,
@@ -185,7 +185,7 @@ def _find_waits(
     unit: UnitOfWork,
     task: TaskState,
     state: RoundState | None,
-    readiness: Readiness,
+    readiness: RoundPrerequisites,
     seats: Collection[str] | None,
     now_unix_s: int,
 ) -> Iterator[_Found]:
@@ -208,7 +208,7 @@ def _find_waits(
 
 
 def _find_round_waits(
-    unit: UnitOfWork, task: TaskState, state: RoundState, readiness: Readiness
+    unit: UnitOfWork, task: TaskState, state: RoundState, readiness: RoundPrerequisites
 ) -> Iterator[_Found]:
     """Yield why the networks that the current phase waits for are not working."""
     if not (awaited := list_awaited(state)):
@@ -250,7 +250,11 @@ def find_reported_cause(report: NetworkTask) -> WaitCause | None:
 
 
 def _find_missing_seats(
-    unit: UnitOfWork, task: TaskState, readiness: Readiness, seats: Collection[str] | None, now_unix_s: int
+    unit: UnitOfWork,
+    task: TaskState,
+    readiness: RoundPrerequisites,
+    seats: Collection[str] | None,
+    now_unix_s: int,
 ) -> Iterator[_Found]:
     """Yield why networks cannot take part in the next round, unless enough others can."""
     nodes = {each.node: each for each in unit[ProjectionRepository].nodes() if each.admitted}
@@ -293,7 +297,7 @@ def _find_signed_cause(
     task: TaskState,
     node: NodeState,
     nodes: Mapping[str, NodeState],
-    readiness: Readiness,
+    readiness: RoundPrerequisites,
     seats: Collection[str] | None,
     now_unix_s: int,
 ) -> WaitCause | None:

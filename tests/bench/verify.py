@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from collegium.verify.comparison import Comparison
 from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution
@@ -38,7 +38,7 @@ def _measure(folder: Path) -> Row:
     initial_adapter_digest = _store(folder, manifest.encode(initial_adapter))
     digests = [_store(folder, manifest.encode(adapter(seed))) for seed in range(ADAPTERS)]
     spec_digest = _store(folder, _spec(manifest, initial_adapter_digest).canonical_bytes())
-    source = FolderSource(folder)
+    source = FolderArtifactSource(folder)
     accepted = [AcceptedAdapter(f"0x{number:040x}", digest) for number, digest in enumerate(digests, start=1)]
 
     def checked() -> tuple[ArtifactChecks, str]:

@@ -16,7 +16,7 @@ from collegium.common.chain.errors import ChainError, ContractRevertError
 from collegium.common.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
 from collegium.common.chain.explorer import PROJECT
 from collegium.verify import Verdict, verify_task
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from collegium.verify.verdict import Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
@@ -49,7 +49,9 @@ def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:
 
 
 def verify(driver: ChainDriver, task: int, *urls: str, deployment: Deployment | None = None) -> Verdict:
-    return verify_task(urls, FolderSource(driver.artifacts), deployment or driver.deployment, task, PINNED)
+    return verify_task(
+        urls, FolderArtifactSource(driver.artifacts), deployment or driver.deployment, task, PINNED
+    )
 
 
 def forge_seed(values: list[Any]) -> None:
@@ -298,6 +300,6 @@ def test_the_hub_deploys_and_plays_a_round_on_an_arbitrum_like_chain(tmp_path: P
         world = World.build(hub.anvil, tmp_path)
         task = world.create_task()
         assert world.phase(task, world.play_round(task)) is Phase.FINAL
-        verdict = verify_task([url], FolderSource(world.artifacts), world.deployment, task)
+        verdict = verify_task([url], FolderArtifactSource(world.artifacts), world.deployment, task)
         # The seed is recent enough to be checked, so only the kind of chain is listed.
         assert (verdict.ok, verdict.facts_unchecked) == (True, 1), verdict.notes

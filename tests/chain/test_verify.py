@@ -10,7 +10,7 @@ from typing import get_args
 import pytest
 
 from collegium.verify import Verdict, WrongFact, adapters, verify_task
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from collegium.verify.cache import Cache
 from collegium.verify.chain_source import ChainSource
 from collegium.verify.checks import verify_facts
@@ -46,7 +46,7 @@ PINNED = parse_signers(COUNCIL_LINE)
 
 def verify(driver: ChainDriver, task: int, *rpc_urls: str, signers: PinnedSigners | None = PINNED) -> Verdict:
     urls = rpc_urls or (driver.anvil.rpc_url,)
-    return verify_task(urls, FolderSource(driver.artifacts), driver.deployment, task, signers)
+    return verify_task(urls, FolderArtifactSource(driver.artifacts), driver.deployment, task, signers)
 
 
 def read_facts(driver: ChainDriver, task: int) -> TaskFacts:
@@ -60,7 +60,7 @@ def honest(history: ChainHistory) -> TaskFacts:
 
 
 def find_wrong_fact(driver: ChainDriver, facts: TaskFacts) -> WrongFact:
-    wrong = verify_facts(facts, FolderSource(driver.artifacts), signers=PINNED).wrong
+    wrong = verify_facts(facts, FolderArtifactSource(driver.artifacts), signers=PINNED).wrong
     assert wrong is not None
     return wrong
 
@@ -113,7 +113,7 @@ def test_history_with_every_kind_of_event_verifies(history: ChainHistory, honest
 def test_gate_other_than_the_treasury_counts_as_unchecked(history: ChainHistory) -> None:
     driver, without = history.driver, history.driver.deployment.model_copy(update={"treasury": None})
     verdict = verify_task(
-        [driver.anvil.rpc_url], FolderSource(driver.artifacts), without, history.task, PINNED
+        [driver.anvil.rpc_url], FolderArtifactSource(driver.artifacts), without, history.task, PINNED
     )
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 1)
     assert f"the gate {driver.deployment.treasury}" in verdict.notes[0]
@@ -367,7 +367,7 @@ def test_every_mutation_is_detected_with_the_expected_finding(
     for kind in set(get_args(Event)) - {RelaySkipped, TaskStoppedEarly}:
         mutated.update(mutations.mutate_event(honest, kind))
     assert len(mutated) > 300
-    source, cache = FolderSource(history.driver.artifacts), Cache()
+    source, cache = FolderArtifactSource(history.driver.artifacts), Cache()
     findings = {
         lie: verify_facts(facts, source, signers=PINNED, cache=cache).wrong for lie, facts in mutated.items()
     }

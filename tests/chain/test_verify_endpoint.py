@@ -15,7 +15,7 @@ from eth_utils.crypto import keccak
 from collegium.common.chain.client import EndpointPool, Rpc
 from collegium.common.chain.errors import ChainError, RpcRejectedError
 from collegium.verify import Verdict, verify_task
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from collegium.verify.errors import NO_VERDICT_ERRORS, UnknownTaskError
 from collegium.verify.verdict import Suspect
 from contracts.protocol import abi
@@ -37,7 +37,7 @@ def verify(
     deployment: Deployment | None = None,
 ) -> Verdict:
     driver = history.driver
-    source = FolderSource(driver.artifacts)
+    source = FolderArtifactSource(driver.artifacts)
     return verify_task(
         [rpc_url if rpc_url is not None else driver.anvil.rpc_url],
         source,
@@ -174,7 +174,7 @@ def test_contracts_of_different_deployments_are_reported(
         ("settlement", "the address of Settlement in the code of Rounds"),
     ):
         mixed = one.deployment.model_copy(update={name: getattr(other.deployment, name)})
-        wrong = verify_task([one.anvil.rpc_url], FolderSource(one.artifacts), mixed, 1).wrong
+        wrong = verify_task([one.anvil.rpc_url], FolderArtifactSource(one.artifacts), mixed, 1).wrong
         assert wrong is not None
         assert wrong.fact == fact
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from collegium.common.chain.errors import ChainError
-from collegium.verify.errors import InvalidInputError
+from collegium.verify.errors import VerificationInputError
 from collegium.verify.signed import SignatureChecks
 from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Suspect
@@ -223,5 +223,5 @@ def test_signers_file_needs_a_council_or_nodes() -> None:
         *(f"council {threshold} {first} {second}" for threshold in ("", 0, 3, "two")),
         *(f"council 2 {first} {first.lower()}", f"{COUNCIL_LINE}\n{COUNCIL_LINE}", f"wallet {node} {first}"),
     ):
-        with pytest.raises(InvalidInputError, match="signers' file"):
+        with pytest.raises(VerificationInputError, match="signers' file"):
             parse_signers(wrong)

@@ -18,9 +18,9 @@ from typer.testing import CliRunner
 from collegium.common.notifications.destinations import Destination
 from collegium.verify import cache, cli
 from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from collegium.verify.comparison import Comparison, MismatchError
-from collegium.verify.errors import InvalidInputError
+from collegium.verify.errors import VerificationInputError
 from collegium.verify.verdict import Checkpoint
 from collegium.verify.watch import folder
 from collegium.verify.watch.status import WatchStatus
@@ -74,7 +74,7 @@ def play(driver: ChainDriver, **script: Any) -> None:
 
 @contextmanager
 def watching(driver: ChainDriver, notify_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
-    source, at = FolderSource(driver.artifacts), driver.deployment
+    source, at = FolderArtifactSource(driver.artifacts), driver.deployment
     watched = WatchConfig([driver.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * REVERIFY_INTERVAL_S, 60)
     with folder.open_folder(Path("watch"), at, TASK) as opened:
         destination = Destination(notify_url.replace("http", "json"), 1) if notify_url else None
@@ -113,7 +113,7 @@ def test_a_round_is_verified_when_confirmed_and_not_fetched_again_after_a_restar
 ) -> None:
     fetched = []
 
-    class Counting(FolderSource):
+    class Counting(FolderArtifactSource):
         def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
             fetched.append(digest)
             return super().read(digest, max_bytes=max_bytes)
@@ -285,7 +285,7 @@ def test_cache_hits_only_for_identical_inputs(driver: ChainDriver, monkeypatch: 
     one, two = (AcceptedAdapter(each.node, each.adapter_digest) for each in view.proposals)
 
     def aggregate(parent: str, *accepted: AcceptedAdapter) -> str:
-        source, spec = FolderSource(driver.artifacts), driver.specs[TASK].digest
+        source, spec = FolderArtifactSource(driver.artifacts), driver.specs[TASK].digest
         return ArtifactChecks(source, Comparison(), spec, cache.Cache(file)).aggregate_digest(
             1, parent, accepted
         )
@@ -317,7 +317,7 @@ def test_bad_input_is_refused(driver: ChainDriver) -> None:
         assert "Traceback" not in result.output
     result = CliRunner().invoke(cli.app, f"{WATCH} --once", env={"COLLEGIUM_VERIFY_WEBHOOK_URL": DEAD})
     assert (result.exit_code, "COLLEGIUM_VERIFY_WEBHOOK_URL" in result.output) == (2, True)
-    with watching(driver), pytest.raises(InvalidInputError, match="another watcher"), watching(driver):
+    with watching(driver), pytest.raises(VerificationInputError, match="another watcher"), watching(driver):
         pass
 
 

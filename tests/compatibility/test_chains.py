@@ -8,7 +8,7 @@ import pytest
 
 from collegium.common.chain.provider_check import check_provider
 from collegium.verify import verify_task
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from contracts.protocol.phase import Phase
 from tests.chain.provider import KEY, MANY_QUIRKS, Quirks, running_provider
 from tests.compatibility.hardhat_node import hardhat_chain
@@ -41,7 +41,7 @@ def play_a_round(snapshot: Snapshot, url: str) -> None:
         assert node.approved_policy_digest(TASK, hub.networks[0].address)
         with pytest.raises(NodeRefusalError, match="no task 2"):
             node.task(2)
-        store = FolderSource(hub.settings.artifact_folder)
+        store = FolderArtifactSource(hub.settings.artifact_folder)
         verdict = verify_task([url, snapshot.chain.anvil.rpc_url], store, hub.deployment, TASK)
         assert verdict.ok, verdict.wrong
         assert KEY not in (hub.folder / "worker.log").read_text() + verdict.model_dump_json()

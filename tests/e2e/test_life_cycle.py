@@ -11,14 +11,14 @@ import psutil
 import pytest
 
 import collegium
-from collegium.common.machine.errors import NotFoundError
+from collegium.common.machine.errors import UnknownItemError
 from contracts.api.lifecycle import Party, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.consortium import DeployedConsortium, deploy_consortium
 from deploy.consortium.deployed.council import MEMBERS, THRESHOLD
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from tests.support.deployed import create_installed_consortium
 from tests.support.kind_data import make_table, write_rows
 from tier_local.hospital.hospital import Hospital
@@ -43,7 +43,7 @@ class Parties:
 
     def __init__(self, deployed: DeployedConsortium) -> None:
         self.hub, layout = deployed.hub, deployed.hub.layout
-        self.nodes = {name: Node.load(layout.node_settings(name)) for name in PARTITION}
+        self.nodes = {name: NodeInstallation.load(layout.node_settings(name)) for name in PARTITION}
         self.hospitals = {site: Hospital.load(layout.hospital_settings(site[:-2], site)) for site in SITES}
 
     def run(self, party: str, *arguments: str) -> None:
@@ -186,7 +186,7 @@ def play_further_task(parties: Parties, folder: Path) -> int:
 
 
 def has_final_model(hospital: Hospital, spec: TaskSpec) -> bool:
-    with suppress(NotFoundError):
+    with suppress(UnknownItemError):
         return bool(hospital.describe_final_model(spec))
     return False
 

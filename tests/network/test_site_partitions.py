@@ -16,7 +16,7 @@ from tests.support.federation import SITES, Federation, provision
 from tests.support.flower_rig import until
 from tests.support.local_world import make_world, start
 from tests.support.network_hosts import NetworkHosts
-from tier_local.common.report import Stage
+from tier_local.common.report import JobStage
 
 pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(600)]
 
@@ -82,7 +82,7 @@ def split(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SplitNetwork]:
 
 def is_training(split: SplitNetwork, site: str) -> bool:
     progress = split.federation.read_progress(site)
-    return progress is not None and progress.stage is Stage.TRAINING and 0 < progress.done < progress.total
+    return progress is not None and progress.stage is JobStage.TRAINING and 0 < progress.done < progress.total
 
 
 def test_a_hospital_that_is_cut_off_in_mid_round_is_left_out_and_comes_back(split: SplitNetwork) -> None:

@@ -25,7 +25,7 @@ from tier_local.common.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressRow, PrivacyEvent, TrainingEvent, read_rows, verify_log
 from tier_local.site.policy.schema import AllowedHours, Policy, find_refusals
-from tier_local.site.results import Update, Vote
+from tier_local.site.results import SiteVote, Update
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
@@ -209,7 +209,7 @@ def _apply_step(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> 
         if what == "dies before the door":
             return
         if what == "evaluates":
-            permit.release(Vote({}))
+            permit.release(SiteVote({}))
         else:
             adapter = make_tensors(0 if what == "leaves again" else seed + 1)
             permit.release(Update(adapter))

@@ -42,7 +42,7 @@ from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import Principal
 from orchestrator.worker.indexer import Indexer
-from orchestrator.worker.waits import Readiness, WaitTracker
+from orchestrator.worker.waits import RoundPrerequisites, WaitTracker
 from tests.support.databases import new_database, open_test_database
 from tests.support.task_specs import task_spec
 from tests.support.validation_reports import build_report, sum_metrics
@@ -196,7 +196,7 @@ class Scenario:
         self._indexer = Indexer(self.database, self.chain, self, first_block=0, confirmations=12)
         self.parent = TERMS.initial_adapter_digest
         self._indexes = True
-        self.readiness = Readiness()
+        self.readiness = RoundPrerequisites()
         self._tracker = WaitTracker(self.database, self, STUCK_AFTER_S, lambda: self.readiness)
 
     def now_unix_s(self) -> int:

@@ -50,7 +50,7 @@ from tests.support.candidates import build_adapters
 from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
-from tier_global.coordinator.mailbox import Delivery
+from tier_global.coordinator.mailbox import RequestOutcome
 from tier_global.coordinator.roster import NodeIdCache
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase, StoredVote
@@ -579,7 +579,7 @@ class SimMailbox:
         self._queues.setdefault(to, deque()).append((message_id, request, self.sim.clock.now_unix_s()))
         return message_id
 
-    def collect(self) -> list[Delivery]:
+    def collect(self) -> list[RequestOutcome]:
         deliveries = []
         for connection in list(self.sim.connections):
             queue = self._queues.get(connection)
@@ -589,7 +589,7 @@ class SimMailbox:
                 with patch("tier_global.rounds.checks.HOLD_S", 0.0):
                     reply = self.sim.run(connection, request)
                 if reply is not None:
-                    deliveries.append(Delivery(message_id, reply))
+                    deliveries.append(RequestOutcome(message_id, reply))
         return deliveries
 
     def wait(self, timeout_s: int) -> None:

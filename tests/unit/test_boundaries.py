@@ -37,7 +37,8 @@ PRIVACY_TEST = re.compile(
 PRIVACY_PATHS = (
     # A hospital enforces the guarantee, and a network's configuration says which sites train.
     *("contracts/task/", "tier_local/site/", "tier_local/hospital/", "tier_local/common/network.py"),
-    # These read the guarantee's parameters, to state, audit or apply them.
+    # These read the parameters, to state, audit or apply them.
+    "deploy/node/operations/hospitals.py",
     "collegium/study/report.py",
     "orchestrator/models/service.py",
     "deploy/consortium/relaxed_rules.py",

@@ -27,10 +27,10 @@ from contracts.protocol.messages import Domain
 from contracts.protocol.phase import Phase
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.coordinator.journal import Journal, JournalEntry
-from tier_global.coordinator.mailbox import Delivery, Mailbox
+from tier_global.coordinator.mailbox import Mailbox, RequestOutcome
 from tier_global.coordinator.relay import NodeReply, Relay
 from tier_global.coordinator.reporters import AbsenceReporter
-from tier_global.coordinator.roster import NodeIdCache, Roster
+from tier_global.coordinator.roster import NodeIdCache, NodeRoster
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.errors import RoundOverdueError
 from tier_global.rounds.checks import DELIVERY_MARGIN_S
@@ -131,7 +131,7 @@ class Coordinator:
 
     def __post_init__(self) -> None:
         signers = SignatureVerifier(self.hub)
-        self._roster = Roster(
+        self._roster = NodeRoster(
             self.task,
             self.round_number,
             self.domain,
@@ -313,7 +313,7 @@ class Coordinator:
 
     # Replies
 
-    def _handle_delivery(self, delivery: Delivery) -> None:
+    def _handle_delivery(self, delivery: RequestOutcome) -> None:
         if self._roster.owns(delivery.message_id):
             if node := self._roster.handle_reply(delivery):
                 self._forget_older_connections(node)
@@ -376,7 +376,7 @@ class Coordinator:
             if pending.node != node or pending.connection == connection
         }
 
-    def _write_journal(self, pending: _PendingRequest, delivery: Delivery) -> None:
+    def _write_journal(self, pending: _PendingRequest, delivery: RequestOutcome) -> None:
         reply = delivery.reply
         seconds = self.clock.monotonic_s() - pending.sent_s
         log.info("%s: %s replied after %.1f s", pending.stage, pending.node, seconds)

@@ -8,7 +8,7 @@ from tier_global.rounds.exchange import Reply, Request
 
 
 @dataclass(frozen=True)
-class Delivery:
+class RequestOutcome:
     """The outcome of one request: a ``reply``, or a ``failure`` that says why there is none."""
 
     message_id: str
@@ -35,7 +35,7 @@ class Mailbox(Protocol):
         None means that sending failed.
         """
 
-    def collect(self) -> list[Delivery]:
+    def collect(self) -> list[RequestOutcome]:
         """Return the nodes' replies and the failed requests since the last call, without blocking."""
 
     def wait(self, timeout_s: int) -> None:

@@ -13,7 +13,7 @@ from collegium.common.system.files import atomic_write
 from collegium.common.system.retry import Backoff
 from contracts.protocol.messages import Domain
 from contracts.protocol.signatures import personal_digest
-from tier_global.coordinator.mailbox import Delivery, Mailbox
+from tier_global.coordinator.mailbox import Mailbox, RequestOutcome
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import IdentifyReply, IdentifyRequest, build_identity_text
 
@@ -57,7 +57,7 @@ class _Challenge:
 
 
 @dataclass
-class Roster:
+class NodeRoster:
     """The identities of the connected nodes during one round.
 
     Attributes:
@@ -129,7 +129,7 @@ class Roster:
             if self._failures.is_ready(connection):
                 self._send_challenge(connection)
 
-    def handle_reply(self, delivery: Delivery) -> str | None:
+    def handle_reply(self, delivery: RequestOutcome) -> str | None:
         """Verify the reply to an identity challenge, and return the node's address if proven, else None.
 
         On success, the Flower connection is assigned to that node and saved in the cache. A connection with

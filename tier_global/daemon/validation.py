@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from pydantic import TypeAdapter
 
 from collegium.client.api import Client
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.clock import Clock
 from collegium.common.system.files import atomic_write, locked_folder, read_untrusted_file
 from contracts.job import Job
@@ -66,7 +66,7 @@ def report_validation(
         round_number: The round that produced the model, or 0 for the initial adapter. Default: the latest.
 
     Raises:
-        ConflictError: That round produced no model.
+        MachineStateError: That round produced no model.
         InnerJobError: No hospital validated the model, or too few to replace the earlier report.
         TierGlobalError: The chain cannot be read, or the model does not descend from true aggregates.
         HubError: The hub is unreachable or rejects a request.
@@ -120,7 +120,7 @@ def _rewind(chain: JsonRpcChainView, task: int, state: TaskView, round_number: i
         )
     view = chain.round(task, round_number) if round_number <= state.rounds_closed else None
     if view is None or view.phase is not Phase.FINAL or view.is_voided:
-        raise ConflictError(f"round {round_number} of task {task} has produced no model", "no_model")
+        raise MachineStateError(f"round {round_number} of task {task} has produced no model", "no_model")
     return replace(state, parent_digest=view.aggregate_digest, rounds_closed=round_number, ended_unix_s=0)
 
 

@@ -98,7 +98,7 @@ class EvaluateReport(RoundReport):
     """Number of strata with sums of their own and enough records. A classification task has none."""
 
 
-class Stage(StrEnum):
+class JobStage(StrEnum):
     """The stages of a job, in order."""
 
     STARTING = "starting"
@@ -113,7 +113,7 @@ class Progress(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    stage: Stage
+    stage: JobStage
     done: int
     total: int
     unit: Literal["steps", "records", "replies"]

@@ -13,7 +13,7 @@ from pathlib import Path
 from pydantic import BaseModel
 
 from collegium.common.cli.output import bad_input
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
@@ -97,7 +97,7 @@ class DatasetProtection:
         return [digest for digest, grant in policy.grants.items() if grant.dataset == self.name]
 
     def require_fit(self, policy: Policy, spec: TaskSpec) -> None:
-        """Raise `ConflictError` if a task needs a waiver that the data set does not have."""
+        """Raise `MachineStateError` if a task needs a waiver that the data set does not have."""
         dataset = policy.get_dataset(self.name)
         if (records_digest := hash_record_files(self.folder)) is None:
             # That can only be declared with the records, whose registration checks it.
@@ -114,13 +114,13 @@ class DatasetProtection:
         """Let approved tasks use the current records without differential privacy.
 
         Raises:
-            ConflictError: The digest is not that of `describe_waiver`'s current result.
+            MachineStateError: The digest is not that of `describe_waiver`'s current result.
         """
         with self._lock_policy() as policy:
             records_digest = hash_record_files(self.folder)
             if disclosure_digest != self._describe_waiver(policy, records_digest).disclosure_digest:
                 message = f"that is not the current disclosure for {self.name}; read it again"
-                raise ConflictError(message, "wrong_disclosure")
+                raise MachineStateError(message, "wrong_disclosure")
             changes = {"privacy_waived": True, "records_digest": records_digest or ZERO_DIGEST}
             # The new digest must not extend a declaration about earlier records to these.
             dataset = policy.get_dataset(self.name).restrict_to(records_digest)
@@ -132,13 +132,14 @@ class DatasetProtection:
             if not (dataset := policy.get_dataset(self.name)).privacy_waived:
                 waived = ", ".join(name for name, each in policy.datasets.items() if each.privacy_waived)
                 message = f"{self.name} has no waiver; data sets that have one: {waived or 'none'}"
-                raise ConflictError(message, "not_waived")
+                raise MachineStateError(message, "not_waived")
             self._save(policy, dataset.model_copy(update={"privacy_waived": False}))
 
     def require_unbroken(
         self, policy: Policy, spec: TaskSpec, find_reasons: Callable[[TaskSpec], Iterable[str]]
     ) -> None:
-        """Raise `ConflictError` if there are reasons why records for `spec` break another of its tasks."""
+        """Raise `MachineStateError` if there are reasons why records for `spec` break another of its
+        tasks."""
         if not (others := [each for each in self._list_unexpired_tasks(policy) if each != spec.digest]):
             return
         specs, broken = {each.digest: each for each in list_offered_tasks(self._site.state_folder)}, []
@@ -148,7 +149,7 @@ class DatasetProtection:
             elif reasons := "; ".join(find_reasons(specs[digest])):
                 broken.append(f"the task {specs[digest].name} ({digest}): {reasons}")
         if broken:
-            raise ConflictError(
+            raise MachineStateError(
                 f"registering these records as {self.name} would break {', and '.join(broken)}. Approve "
                 f"{spec.name} for another data set, or pass --revoke-others to end the other approvals",
                 "breaks_task",
@@ -158,11 +159,11 @@ class DatasetProtection:
         """End its grants and its waiver, so that a later data set of this name inherits nothing.
 
         Raises:
-            ConflictError: A grant is still valid, and `revoke_tasks` is false.
+            MachineStateError: A grant is still valid, and `revoke_tasks` is false.
         """
         with self._lock_policy() as policy:
             if not revoke_tasks and (tasks := self._list_unexpired_tasks(policy)):
-                raise ConflictError(
+                raise MachineStateError(
                     f"deleting {self.name} would break the task(s) {', '.join(tasks)}; "
                     "pass --revoke-tasks to end their approvals",
                     "breaks_task",
@@ -193,7 +194,7 @@ class DatasetProtection:
             measure_retained_share: Returns the share of the current patients that are among them.
 
         Raises:
-            ConflictError: They would break a task, the hospital has not agreed to what ends or is
+            MachineStateError: They would break a task, the hospital has not agreed to what ends or is
                 extended, or the task needs a declaration that is missing.
         """
         with self._lock_policy() as policy:
@@ -204,7 +205,7 @@ class DatasetProtection:
             old_digest = known_digest or hash_record_files(self.folder)
             is_same, is_replacement = old_digest == records_digest, old_digest not in (None, records_digest)
             if is_replacement and not choices.may_replace:
-                raise ConflictError(
+                raise MachineStateError(
                     f"these are new records for {self.name}, and extending an approval to them needs a token "
                     "with the scope policy",
                     "dataset_in_use",
@@ -230,7 +231,7 @@ class DatasetProtection:
             revoked = _describe_decisions(others, old.privacy_waived and not is_waived)
             if revoked and not choices.revoke_others:
                 keep = ", or --refresh if they are a later export of the same cohort" * (not choices.refresh)
-                raise ConflictError(
+                raise MachineStateError(
                     f"these are new records for {self.name}, not covered by {' or '.join(revoked)}. Approve "
                     "the task for another data set, or pass --revoke-others to end what does not cover them"
                     + keep,
@@ -261,7 +262,7 @@ class DatasetProtection:
         tasks = self._list_unexpired_tasks(policy)
         for spec in list_offered_tasks(self._site.state_folder):
             if spec.digest in tasks and (reasons := "; ".join(find_shortfalls(policy, spec))):
-                raise ConflictError(
+                raise MachineStateError(
                     f"registering these records as {self.name} would break the task {spec.name} "
                     f"({spec.digest}): {reasons}. Check that the export is complete; to use it anyway, "
                     "revoke the task first",
@@ -275,7 +276,7 @@ class DatasetProtection:
             problem = "most of its patients are not among these records"
         else:
             return
-        raise ConflictError(
+        raise MachineStateError(
             f"a refresh cannot extend the waiver of {self.name}, because {problem}. Check that this is the "
             "right file; to use it anyway, pass --revoke-others instead, and waive again",
             "other_cohort",
@@ -302,7 +303,7 @@ class DatasetProtection:
 
     def _require_fit(self, policy: Policy, dataset: Dataset, spec: TaskSpec) -> None:
         if refusal := find_privacy_refusal(policy.privacy, self.name, dataset, spec):
-            raise ConflictError(refusal.detail, "privacy_required")
+            raise MachineStateError(refusal.detail, "privacy_required")
 
     @contextmanager
     def _lock_policy(self) -> Iterator[Policy]:

@@ -17,7 +17,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 import collegium
 from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.http.proxies import adopt_service_proxy, apply_proxy_settings
-from collegium.common.machine.errors import ConflictError, NotFoundError
+from collegium.common.machine.errors import MachineStateError, UnknownItemError
 from collegium.common.system.checks import Check
 from collegium.common.system.files import atomic_write, atomic_writer, locked_folder, read_untrusted_file
 from collegium.common.system.privileges import become_owner
@@ -182,7 +182,7 @@ class RoundUse(BaseModel):
     time_unix_s: int
 
 
-class Withdrawal(BaseModel):
+class WithdrawalReport(BaseModel):
     """The rounds that used some records, and the notices that the network must pass on to the hub.
 
     `records_not_found` counts those that match no readable record of the site, for example because of a typo.
@@ -296,7 +296,7 @@ class Hospital:
         with locked_folder(file.parent):
             old = self.read_policy()
             if expected_hashes is not None and hash_policy(old) not in expected_hashes:
-                raise ConflictError("the policy has changed since you read it", "precondition_failed")
+                raise MachineStateError("the policy has changed since you read it", "precondition_failed")
             try:
                 new = parse_policy(json.dumps({**old.model_dump(mode="json", by_alias=True), **changes}))
             except ValueError as error:
@@ -321,11 +321,13 @@ class Hospital:
                 names = "; ".join(f"{each.spec_digest} ({each.name})" for each in offered)
                 raise bad_input(f"several tasks are offered, so name one: {names}", "several_offers")
             if not offered:
-                raise NotFoundError("no task awaits a decision; `collegium hospital tasks` lists the others")
+                raise UnknownItemError(
+                    "no task awaits a decision; `collegium hospital tasks` lists the others"
+                )
             digest = offered[0].spec_digest
         if spec := next((each for each in self.list_offers() if each.digest == digest), None):
             return spec
-        raise NotFoundError(f"the network has offered no task with the digest {digest}")
+        raise UnknownItemError(f"the network has offered no task with the digest {digest}")
 
     def find_approved(self, digest: str) -> TaskSpec:
         """Return the spec of an approved task."""
@@ -362,7 +364,7 @@ class Hospital:
     def read_offered_plugin(self, digest: str) -> bytes:
         """Return the wheel with this digest, which the network has sent with an offer."""
         if (wheel := read_offered_plugin(self.settings.state_folder, digest)) is None:
-            raise NotFoundError(f"no plugin with the digest {digest} has arrived with an open task")
+            raise UnknownItemError(f"no plugin with the digest {digest} has arrived with an open task")
         return wheel
 
     def list_datasets(self) -> list[DatasetSummary]:
@@ -406,7 +408,7 @@ class Hospital:
             ) from None
         protection = DatasetProtection(self.settings.site_file(), name)
         if not self._has_own_data_folder() and hash_record_files(protection.folder) is None:
-            raise NotFoundError(
+            raise UnknownItemError(
                 f"{protection.folder} has no records; write them there with `collegium check --out`. "
                 f"Those in {self.settings.data_folder} itself are the data set `{ROOT_DATASET}`"
             )
@@ -420,7 +422,7 @@ class Hospital:
             return name
         if name not in (None, grant.dataset):
             message = f"the task is approved for the data set {grant.dataset}; approve it for {name} first"
-            raise ConflictError(message, "other_dataset")
+            raise MachineStateError(message, "other_dataset")
         return grant.dataset
 
     def find_dataset_task(self, name: str) -> TaskSpec:
@@ -494,12 +496,12 @@ class Hospital:
             # Counting runs no model, and the site checks the base model before it validates one.
             return
         if refusal := find_base_model_refusal(grant, spec):
-            raise ConflictError(refusal.detail, "outside_base_model")
+            raise MachineStateError(refusal.detail, "outside_base_model")
         if "initial-adapter" in grant.outside_weights:
             return
         site = self.settings.site_file()
         if weights.can_recompute_at_approval(site, spec, policy) and not is_own_start(site, spec):
-            raise ConflictError(weights.OUTSIDE_START, "outside_initial_adapter")
+            raise MachineStateError(weights.OUTSIDE_START, "outside_initial_adapter")
 
     def approve_task(
         self, spec: TaskSpec, grant: Grant, is_own_start: StartCheck = weights.is_own_start
@@ -519,7 +521,7 @@ class Hospital:
     def require_approved(self, spec: TaskSpec) -> None:
         """Raise unless an offered task is approved. The server chose its spec, and so its base model."""
         if not self.read_policy().approves(spec.digest):
-            raise ConflictError(f"approve the task {spec.name} ({spec.digest}) first", "not_approved")
+            raise MachineStateError(f"approve the task {spec.name} ({spec.digest}) first", "not_approved")
 
     def list_plugins(self) -> list[PluginSummary]:
         """Return the approved plugins."""
@@ -529,7 +531,7 @@ class Hospital:
     def approve_plugin(self, digest: str, wheel: bytes, progress: Callable[[str], None]) -> PluginSummary:
         """Install a wheel that has this digest into an environment of its own, and let tasks run it."""
         if (found := sha256_digest(wheel)) != digest:
-            raise ConflictError(f"the wheel has the digest {found}, not {digest}", "wrong_plugin")
+            raise MachineStateError(f"the wheel has the digest {found}, not {digest}", "wrong_plugin")
         apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
         plugins.install_plugin(wheel, self.settings.model_cache, progress)
         approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=True)
@@ -538,7 +540,7 @@ class Hospital:
     def revoke_plugin(self, digest: str) -> None:
         """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
         if digest not in self.read_policy().plugins:
-            raise NotFoundError(f"the plugin {digest} is not approved")
+            raise UnknownItemError(f"the plugin {digest} is not approved")
         approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=False)
         plugins.remove_plugin(digest, self.settings.model_cache)
 
@@ -560,7 +562,7 @@ class Hospital:
         if old_state is None:
             privacy_budget.replace_damaged_log(state)
         if not self.read_privacy_budget().needs_recovery:
-            raise ConflictError("the privacy budget is up to date", "not_restored")
+            raise MachineStateError("the privacy budget is up to date", "not_restored")
         if old_state is not None:
             privacy_budget.recover_from_state(state, old_state)
         else:
@@ -635,7 +637,7 @@ class Hospital:
         for path in (self.settings.kit, *sandbox.read, *sandbox.write):
             if folder.resolve().is_relative_to(path.resolve()):
                 message = f"the site's jobs can read {path}, which would hold the results; change {self.file}"
-                raise ConflictError(message, "results_exposed")
+                raise MachineStateError(message, "results_exposed")
         # Imported late, because it loads PyTorch.
         from tier_local.hospital.personalization import FinishedTask, personalize
 
@@ -645,7 +647,7 @@ class Hospital:
     def find_results(self, digest: str) -> Path:
         """Return the folder with the hospital's own models for a task, which `collegium.Run` can open."""
         if not (folder := self._get_results_folder(digest)).exists():
-            raise NotFoundError(
+            raise UnknownItemError(
                 f"the hospital has no models for the task {digest}: personalize its model first"
             )
         return folder
@@ -700,7 +702,7 @@ class Hospital:
     def require_own_data_folder(self) -> None:
         """Raise unless the records are in the site's folder. Any other folder belongs to the hospital."""
         if not self._has_own_data_folder():
-            raise ConflictError(
+            raise MachineStateError(
                 f"the site does not change {self.settings.data_folder}, which is outside its folder; "
                 "write the records there with `collegium check --out`",
                 "external_data_folder",
@@ -762,7 +764,7 @@ class Hospital:
         *,
         dry_run: bool,
         dataset: str | None = None,
-    ) -> Withdrawal:
+    ) -> WithdrawalReport:
         """Exclude records from all future training and voting, and find the rounds that used them.
 
         Args:
@@ -794,7 +796,7 @@ class Hospital:
         unmatched = [each for each in selected if each.identity not in matched]
         # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
         if patients and (not self._has_own_data_folder() or 0 < len(unnamed) == len(datasets)):
-            raise ConflictError(
+            raise MachineStateError(
                 "nothing was withdrawn: the site's records name no patients. Register them with a patient "
                 "column, or select the records themselves",
                 "no_patient_column",
@@ -817,7 +819,7 @@ class Hospital:
             uses = ledger.find_uses(hashes)
         if not dry_run:
             delete_checkpoints(self.settings.state_folder)
-        return Withdrawal(
+        return WithdrawalReport(
             records=len(hashes),
             records_not_found=len(not_found),
             records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
@@ -850,13 +852,13 @@ class Hospital:
 
         dataset = self.get_protection(self.choose_dataset(spec, choices.dataset))
         if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:
-            raise ConflictError(
+            raise MachineStateError(
                 "the task protects patients, so the file needs a patient column", "no_patient_column"
             )
         hashes = self._hash_patients(checked.patients)
         if choices.one_row_per_person and len(set(hashes)) < len(hashes):
             message = "some patients have several rows, so --one-row-per-person is not true of this file"
-            raise ConflictError(message, "repeated_patients")
+            raise MachineStateError(message, "repeated_patients")
         if hashes or choices.one_row_per_person:
             # If visits passed for people, ε would hold per visit, and an opt-out would find only one.
             require_known_patients(checked.layouts, one_row_per_person=not hashes)
@@ -904,7 +906,7 @@ class Hospital:
             return
         lines = self._open(folder).read_unparsed() if with_values else ()
         if reasons := find_misfits(spec, lines, self._read_provenance(name, folder)):
-            raise ConflictError(
+            raise MachineStateError(
                 f"the data set {name} does not fit the task: {'; '.join(reasons)}. "
                 "Approve the task for a new data set, and register its records there",
                 "dataset_unfit",
@@ -943,13 +945,13 @@ class Hospital:
         with consent.open_ledger(self.settings.state_folder) as ledger:
             if not identifiers and ledger.has_withdrawn_patients():
                 message = "patients have withdrawn, so the file needs a patient column to leave them out"
-                raise ConflictError(message, "no_patient_column")
+                raise MachineStateError(message, "no_patient_column")
             return list(map(ledger.hash_patient, identifiers))
 
     def _require_delivered(self, spec: TaskSpec) -> None:
         """Raise while the node owes the site a model, because the one that it has may be outdated."""
         if self._read_task_view().summarize(spec.digest, None).own_cause == "undelivered":
-            raise NotFoundError(
+            raise UnknownItemError(
                 f"the network has not delivered the current model of the task {spec.digest}; "
                 "`collegium hospital tasks` shows why"
             )
@@ -958,26 +960,26 @@ class Hospital:
         try:
             yield from iter_final_model(self.settings.state_folder, spec)
         except FileNotFoundError:
-            raise NotFoundError(
+            raise UnknownItemError(
                 f"the network has not delivered the model of the task {spec.digest}"
             ) from None
         except OSError as error:
             message = (
                 f"the delivered model is unusable: {error.strerror or error}; ask your network for the file"
             )
-            raise ConflictError(message, "invalid_model") from error
+            raise MachineStateError(message, "invalid_model") from error
 
     def _get_results_folder(self, digest: str) -> Path:
         return self.file.with_name(provisioning.RESULTS_FOLDER) / digest
 
     def _find_dataset(self, name: str) -> Path:
         if (folder := self.settings.find_datasets().get(name)) is None:
-            raise NotFoundError(f"the site has no data set {name!r}")
+            raise UnknownItemError(f"the site has no data set {name!r}")
         return folder
 
     def _require_plugin(self, spec: TaskSpec) -> None:
         if refusal := find_plugin_refusal(self.read_policy(), spec.plugin):
-            raise ConflictError(refusal.detail, "plugin_not_approved")
+            raise MachineStateError(refusal.detail, "plugin_not_approved")
 
     def _open(self, folder: Path) -> InventoryPermit:
         return SitePolicy(self.settings.site_file()).admit(Inventory(folder))

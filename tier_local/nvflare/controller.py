@@ -45,7 +45,7 @@ from tier_local.nvflare.file_transfer import CellTransport
 from tier_local.nvflare.provisioning.job_folder import EVALUATE_TASK, TRAIN_TASK
 from tier_local.server.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob
 from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
-from tier_local.server.participants import Delivery
+from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
 
@@ -124,7 +124,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         return self.abort_signal.triggered or _has_passed(roster.reply_deadline_unix_s)
 
     def _collect_replies(
-        self, job: Job, roster: Roster, work: Path, delivery: Delivery[T]
+        self, job: Job, roster: Roster, work: Path, delivery: OutgoingRequest[T]
     ) -> dict[str, T | Failure]:
         """Return the replies, by site, that were fully fetched in time."""
         stop = Signal(parent=self.abort_signal)
@@ -169,7 +169,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
 
     def _request_work(
-        self, delivery: Delivery[T], publish: Callable[[], Request], should_stop: Callable[[], bool]
+        self, delivery: OutgoingRequest[T], publish: Callable[[], Request], should_stop: Callable[[], bool]
     ) -> Iterator[tuple[str, Reply]]:
         """Yield the refusals of the job's precheck and then, if enough sites accept, the work's replies."""
         accepted, declined = 0, set()
@@ -223,7 +223,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 yield site, reply
 
 
-def _share_deadline(roster: Roster, delivery: Delivery[T]) -> float:
+def _share_deadline(roster: Roster, delivery: OutgoingRequest[T]) -> float:
     """Return when a request has used its share of the time that is left until the reply deadline."""
     inner, now_unix_s = delivery.request.inner_round, time.time()
     # The first inner round also loads the model and tokenizes the records.

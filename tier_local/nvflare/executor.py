@@ -11,7 +11,7 @@ from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
 from tier_local.common.errors import InvalidInputError, JobFailedError
-from tier_local.common.report import Progress, Stage
+from tier_local.common.report import JobStage, Progress
 from tier_local.nvflare.file_transfer import CellTransport
 from tier_local.site import handlers
 from tier_local.site.cache import SiteCache
@@ -61,7 +61,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         task = FLModelUtils.from_shareable(shareable).meta
 
         def stop_waiting_if_aborted(progress: Progress) -> None:
-            if progress.stage is Stage.LOADING and abort_signal.triggered:
+            if progress.stage is JobStage.LOADING and abort_signal.triggered:
                 raise JobFailedError("the server ended the job while the site was waiting to start")
 
         return _to_shareable(

@@ -20,7 +20,7 @@ from contracts.job import Job, JobKind
 from tier_local.common.errors import DeadlineExceededError, InnerRoundError, check_deadline
 from tier_local.common.files import mmap_copy
 from tier_local.common.network import Network, Site
-from tier_local.common.report import PROGRESS_FILE, Progress, Stage
+from tier_local.common.report import PROGRESS_FILE, JobStage, Progress
 from tier_local.exchange.messages import (
     Failure,
     FileReference,
@@ -33,7 +33,7 @@ from tier_local.exchange.messages import (
     encode_request,
 )
 from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
-from tier_local.server.participants import Delivery
+from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
 from tier_local.site.cache import SiteCache
@@ -199,7 +199,7 @@ class _LocalSites:
         self._out, self._host, self._on_progress = out, host, partial(on_progress, network.name)
         self._latest: dict[str, Progress] = {}
         unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
-        self._write_progress(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
+        self._write_progress(Progress(stage=JobStage.LOADING, done=0, total=1, unit=unit))
         hospitals = [
             add_default_policy(network, site, job, out / _HOSPITALS_FOLDER) for site in network.sites
         ]
@@ -216,10 +216,10 @@ class _LocalSites:
             adapter = mmap_copy(result_file) if job.kind == "train" and not job.is_dry_run else None
         finally:
             shutil.rmtree(self.work, ignore_errors=True)
-        self._write_progress(self._last.model_copy(update={"stage": Stage.DONE, "done": self._last.total}))
+        self._write_progress(self._last.model_copy(update={"stage": JobStage.DONE, "done": self._last.total}))
         return outcome, adapter
 
-    def _send(self, delivery: Delivery[T]) -> dict[str, T | Failure]:
+    def _send(self, delivery: OutgoingRequest[T]) -> dict[str, T | Failure]:
         replies: dict[str, T | Failure] = {}
         with tempfile.TemporaryDirectory(dir=self.work) as folder:
             transport = _FolderTransport(Path(folder))

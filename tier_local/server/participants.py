@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Delivery(Generic[T]):
+class OutgoingRequest(Generic[T]):
     """A request with its recipients and its files, and how to read each reply.
 
     Attributes:
@@ -105,7 +105,7 @@ class Delivery(Generic[T]):
 class Send(Protocol):
     """The way to the sites: NVFlare, or a call in the same process."""
 
-    def __call__(self, delivery: Delivery[T], /) -> Mapping[str, T | Failure]:
+    def __call__(self, delivery: OutgoingRequest[T], /) -> Mapping[str, T | Failure]:
         """Deliver a request, and return what was received in time, by site."""
 
 
@@ -125,7 +125,7 @@ class Participants:
         self.left_out: dict[str, ExclusionReason] = {}
         self.refusals: dict[str, Rule] = {}
 
-    def ask(self, delivery: Delivery[T], *, min_sites: int = 0) -> dict[str, T]:
+    def ask(self, delivery: OutgoingRequest[T], *, min_sites: int = 0) -> dict[str, T]:
         """Return the successful replies in order of site name, so that no result depends on timing.
 
         Args:

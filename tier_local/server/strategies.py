@@ -23,7 +23,7 @@ from tier_local.exchange.messages import Aggregate, Precheck, Train, TrainingMet
 from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.privacy.keys import SignedKey
 from tier_local.server.optimizer import ServerAdamW
-from tier_local.server.participants import Delivery, Participants
+from tier_local.server.participants import OutgoingRequest, Participants
 from tier_local.server.replies import ReplyReader
 from tier_local.server.sums import Summation, WeightedTerms, select_summation
 
@@ -103,7 +103,9 @@ class CompressedFedAvg:
         """Return the weighted mean as the sites will decode it; in the last inner round, unquantized."""
         spec, inner, adapters = self.spec, request.inner_round, {PARENT: start} if self._delta is None else {}
         read = partial(ReplyReader.read_compressed_update, start=start)
-        updates = self.sites.ask(Delivery(request, read, self.sites.active, adapters, delta=self._delta))
+        updates = self.sites.ask(
+            OutgoingRequest(request, read, self.sites.active, adapters, delta=self._delta)
+        )
         terms = WeightedTerms.from_updates(spec, updates)
         chunks = federated_average(terms.tensors, terms.weights, spec, start)
         mean = spec.manifest.views(mmap_chunks(chunks, self.encoder.folder))
@@ -151,12 +153,12 @@ class Cyclic:
         sites, manifest, inner = self.sites, self.spec.manifest, request.inner_round
         if inner.number == 1:
             precheck = Precheck(job=request.job, inner_round=inner)
-            sites.ask(Delivery(precheck, ReplyReader.read_acceptance, sites.active))
+            sites.ask(OutgoingRequest(precheck, ReplyReader.read_acceptance, sites.active))
         # The result leans towards the last site's records, so the order rotates from round to round.
         first = (request.job.round_number - 1) % len(sites.active)
         order, adapter, metrics = sites.active[first:] + sites.active[:first], start, {}
         for turn, site in enumerate(order):
-            delivery = Delivery(
+            delivery = OutgoingRequest(
                 request, ReplyReader.read_update, [site], {PARENT: adapter}, turn=turn, turns=len(order)
             )
             if updates := sites.ask(delivery):
@@ -180,12 +182,12 @@ class Swarm:
         """Relay the sites' encrypted updates to the inner round's aggregator, and return its average."""
         sites, members, adapters = self.sites, request.job.members, {PARENT: start}
         if not self._keys:
-            precheck = Delivery(Precheck(job=request.job), ReplyReader.read_swarm_key, members)
+            precheck = OutgoingRequest(Precheck(job=request.job), ReplyReader.read_swarm_key, members)
             self._keys = sites.ask(precheck, min_sites=len(members))
         request = request.model_copy(update={"keys": self._keys})
-        training = Delivery(request, ReplyReader.read_encrypted_update, members, adapters)
+        training = OutgoingRequest(request, ReplyReader.read_encrypted_update, members, adapters)
         replies = sites.ask(training, min_sites=len(members))
-        averaging = Delivery(
+        averaging = OutgoingRequest(
             Aggregate(
                 job=request.job,
                 inner_round=request.inner_round,

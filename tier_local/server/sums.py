@@ -27,7 +27,7 @@ from tier_local.exchange.messages import (
 )
 from tier_local.privacy.keys import SignedKey
 from tier_local.privacy.masking import UnmaskedSum
-from tier_local.server.participants import Delivery, Participants
+from tier_local.server.participants import OutgoingRequest, Participants
 from tier_local.server.replies import ReplyReader, Vote
 
 _WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
@@ -85,14 +85,14 @@ class PlainSum:
 
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
         """Return each site's adapter or gradient, weighted by the count that it reports."""
-        delivery = Delivery(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
+        delivery = OutgoingRequest(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
         return WeightedTerms.from_updates(self.job.spec, self.sites.ask(delivery))
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
     ) -> list[Vote]:
         """Return each site's loss sums."""
-        delivery = Delivery(request, ReplyReader.read_vote, self.sites.active, adapters, proposals)
+        delivery = OutgoingRequest(request, ReplyReader.read_vote, self.sites.active, adapters, proposals)
         return list(self.sites.ask(delivery).values())
 
 
@@ -132,7 +132,9 @@ class MaskedSum:
     ) -> dict[str, SignedKey]:
         """Have the sites do the work and hold back their results; return their keys."""
         sites, read = self.sites, ReplyReader.read_masking_key
-        delivery = Delivery(request, read, sites.active, adapters, proposals, time_share=_WORK_TIME_SHARE)
+        delivery = OutgoingRequest(
+            request, read, sites.active, adapters, proposals, time_share=_WORK_TIME_SHARE
+        )
         replies = sites.ask(delivery, min_sites=MIN_MASKING_SITES)
         earlier = {site: each.earlier_cohort for site, each in replies.items()}
         for cohort in earlier.values():
@@ -154,13 +156,15 @@ class MaskedSum:
             cohort = {site: keys[site] for site in sites.active}
             mask = Mask(job=work.job, inner_round=work.inner_round, part=part, keys=cohort)
             uploads = sites.ask(
-                Delivery(mask, read, sites.active, adapters, time_share=_MASKING_TIME_SHARE),
+                OutgoingRequest(mask, read, sites.active, adapters, time_share=_MASKING_TIME_SHARE),
                 min_sites=min_sites,
             )
             if uploads.keys() == cohort.keys():
                 break
         signatures = {site: signature for site, (signature, _) in uploads.items()}
         unmask = Unmask(job=work.job, inner_round=work.inner_round, signatures=signatures)
-        delivery = Delivery(unmask, ReplyReader.read_mask_seed, sites.active, time_share=_MASKING_TIME_SHARE)
+        delivery = OutgoingRequest(
+            unmask, ReplyReader.read_mask_seed, sites.active, time_share=_MASKING_TIME_SHARE
+        )
         seeds = sites.ask(delivery, min_sites=len(cohort))
         return UnmaskedSum([values for _, values in uploads.values()], seeds.values())

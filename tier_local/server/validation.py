@@ -11,7 +11,7 @@ from contracts.job import PARENT, Job
 from contracts.validation.statistics import Absence, CohortStatistics, NetworkValidation, ValidationStatistics
 from tier_local.common.errors import JobFailedError
 from tier_local.exchange.messages import Failure, Statistics, Validate, ValidationReply
-from tier_local.server.participants import Delivery, Participants, Send
+from tier_local.server.participants import OutgoingRequest, Participants, Send
 from tier_local.server.replies import ReplyReader
 
 _MODEL_TIME_SHARE = 0.8
@@ -24,7 +24,7 @@ def validate_model(
     """Have the sites evaluate a model and describe their records. Raises as `Participants.ask` does."""
     read = ReplyReader.read_validation
     replies = sites.ask(
-        Delivery(request, read, sites.active, {PARENT: adapter}, time_share=_MODEL_TIME_SHARE)
+        OutgoingRequest(request, read, sites.active, {PARENT: adapter}, time_share=_MODEL_TIME_SHARE)
     )
     absent = Counter[Absence](
         "refused" if site in sites.refusals else why for site, why in sites.left_out.items()
@@ -61,7 +61,7 @@ def _count_records(
     """Return the sum of the sites' statistics. A site whose budget has none left still validates."""
     count, parts = Statistics(job=request.job.model_copy(update={"kind": "statistics"})), []
     for site, each in send(
-        Delivery(count, ReplyReader.read_statistics, replies.keys(), spare_sites=len(replies))
+        OutgoingRequest(count, ReplyReader.read_statistics, replies.keys(), spare_sites=len(replies))
     ).items():
         if not isinstance(each, Failure):
             all_tested = {"heldout_records": 0, "test_records": each.records}

@@ -34,7 +34,7 @@ from tier_local.exchange.messages import (
     Validate,
 )
 from tier_local.server.outcome import DryRunFailure, Outcome
-from tier_local.server.participants import Delivery, Participants, Send
+from tier_local.server.participants import OutgoingRequest, Participants, Send
 from tier_local.server.replies import ReplyReader, Vote
 from tier_local.server.strategies import open_strategy
 from tier_local.server.sums import select_summation
@@ -76,14 +76,16 @@ def run_workflow(
         validate = Validate(job=header)
         outcome = Outcome(validation=validate_model(job, sites, send, validate, adapters[PARENT]))
     else:
-        counts = sites.ask(Delivery(Statistics(job=header), ReplyReader.read_statistics, sites.active))
+        counts = sites.ask(OutgoingRequest(Statistics(job=header), ReplyReader.read_statistics, sites.active))
         outcome = _aggregate_statistics(list(counts.values()))
     return outcome.model_copy(update={"sites": tuple(sites.active), "sites_left_out": sites.left_out})
 
 
 def _deliver(request: Deliver, model: Buffer, sites: Sequence[str], send: Send) -> Outcome:
     """Send every site the model. One that has not approved the task does not count as left out."""
-    replies = send(Delivery(request, ReplyReader.read_acceptance, sites, model=model, spare_sites=len(sites)))
+    replies = send(
+        OutgoingRequest(request, ReplyReader.read_acceptance, sites, model=model, spare_sites=len(sites))
+    )
     rules = {site: each.rule for site, each in replies.items() if isinstance(each, Failure)}
     left_out: dict[str, ExclusionReason] = {site: "no reply" for site in sites if site not in replies}
     left_out |= {site: "failed" for site, rule in rules.items() if rule is not Rule.TASKS}
@@ -94,7 +96,7 @@ def _dry_run(header: JobHeader, sites: Sequence[str], send: Send) -> Iterator[Dr
     """Yield whatever would prevent each site from training or voting."""
     for kind in JOB_KIND_LABELS:
         request = DryRun(job=header.model_copy(update={"kind": kind}))
-        replies = send(Delivery(request, ReplyReader.read_acceptance, sites, spare_sites=len(sites)))
+        replies = send(OutgoingRequest(request, ReplyReader.read_acceptance, sites, spare_sites=len(sites)))
         for site in sites:
             if site not in replies:
                 yield DryRunFailure(site=site, kind=kind, message=f"no reply: {PROCESS_KILLED_MESSAGE}")

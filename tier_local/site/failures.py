@@ -18,7 +18,7 @@ from tier_local.site.policy.budgets import DAY_S, require_replies
 from tier_local.site.policy.egress import EgressEvent, Payload, lock_egress_log, select_events
 from tier_local.site.policy.resources import to_memory_refusal
 from tier_local.site.policy.schema import Policy, read_policy
-from tier_local.site.scope import Scope
+from tier_local.site.scope import RequestScope
 
 MAX_LOGGED_FAILURES_PER_DAY = 100
 """A server can provoke any number of errors that depend on no record. Beyond this many in 24 hours, they have
@@ -27,7 +27,7 @@ _WORK_FAILED = "the work failed at the hospital; see its local log for the cause
 _log = logging.getLogger(__name__)
 
 
-def log_failure(scope: Scope, cause: Exception) -> tuple[InnerRoundError, bool]:
+def log_failure(scope: RequestScope, cause: Exception) -> tuple[InnerRoundError, bool]:
     """Log an error locally, and return a version that may be sent, after writing that to the egress log.
 
     A refusal names only its rule. Other errors keep their message only if the policy shares error messages
@@ -87,7 +87,9 @@ def _translate(error: Exception) -> InnerRoundError:
     return to_memory_refusal(error) or redact_error("the work", error)
 
 
-def _append(scope: Scope, policy: Policy | None, error: InnerRoundError) -> tuple[InnerRoundError, bool]:
+def _append(
+    scope: RequestScope, policy: Policy | None, error: InnerRoundError
+) -> tuple[InnerRoundError, bool]:
     # Not `scope.lock_log`: the refusal of a clock that was set back is logged too.
     with lock_egress_log(scope.settings.state_folder) as log:
         now_unix_s = max(int(scope.clock()), log.newest_unix_s)

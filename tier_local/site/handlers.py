@@ -117,7 +117,7 @@ class _Handlers:
                 permit, approved = self.permit, self.permit.read_policy().grants
                 store_final_model(permit.site.state_folder, permit.spec, request, permit, approved)
                 permit.checkpoints.delete_task()
-                return results.Receipt()
+                return results.ModelReceipt()
             case Aggregate():
                 return self._aggregate(request)
             case Mask():
@@ -208,7 +208,7 @@ class _Handlers:
         )
         model.log_incidents(permit.site)
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
-        vote = results.Vote(
+        vote = results.SiteVote(
             {
                 name: empty if alias is None else sums[alias].rounded()
                 for name, alias in adapters.aliases.items()
@@ -268,9 +268,9 @@ class _Handlers:
         keyring = build_keyring(key if job == request.job else None, request.keys, self.permit.read_policy())
         return SwarmRound(self.permit.spec, request, keyring, adapters.distinct[PARENT])
 
-    def _hold(self, result: results.Update | results.Vote, adapters: SiteAdapters) -> results.MaskingKey:
+    def _hold(self, result: results.Update | results.SiteVote, adapters: SiteAdapters) -> results.MaskingKey:
         permit = self.permit
-        if isinstance(result, results.Vote):
+        if isinstance(result, results.SiteVote):
             rounded = round_down_count(result.sums[PARENT].records, permit.read_policy().min_group_records)
             records = int(permit.mechanism.filter_metrics({"records": rounded}).get("records", 0))
         else:

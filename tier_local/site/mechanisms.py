@@ -36,8 +36,8 @@ from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
 from tier_local.site.policy.schema import Policy
 from tier_local.site.records import Dataset, Excluded, Part, RecordStore, Selection
-from tier_local.site.results import FromRecords, Update, Vote
-from tier_local.site.scope import Scope
+from tier_local.site.results import FromRecords, SiteVote, Update
+from tier_local.site.scope import RequestScope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
 from tier_local.site.validation import Cohort, summarize_in_groups, summarize_privately
 
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 class Mechanism(ABC):
     """The protection of one request's result. Its methods raise `PolicyRefusalError`."""
 
-    _scope: Scope
+    _scope: RequestScope
 
     @property
     @abstractmethod
@@ -115,7 +115,7 @@ class Mechanism(ABC):
         return tuple(get_strata(self._scope.spec.data))
 
 
-def create_mechanism(scope: Scope) -> Mechanism:
+def create_mechanism(scope: RequestScope) -> Mechanism:
     """Return the mechanism that a request's task specifies."""
     if scope.spec.privacy is None:
         return _Plain(scope)
@@ -155,7 +155,7 @@ class _Plain(Mechanism):
     def authorize(
         self, result: FromRecords, event: EgressEvent, policy: Policy, log: EgressLog
     ) -> EgressEvent:
-        sums = result.sums.values() if isinstance(result, Vote) else ()
+        sums = result.sums.values() if isinstance(result, SiteVote) else ()
         if any(each.has_group_below(policy.min_group_records) for each in sums):
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
         return event

@@ -10,7 +10,7 @@ from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.common.devices import may_use_gpu
-from tier_local.common.report import Progress, Stage
+from tier_local.common.report import JobStage, Progress
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.models import model_cache
@@ -38,9 +38,9 @@ class ProgressReporter:
     def __init__(self, permit: TaskPermit, on_progress: Callable[[Progress], None]) -> None:
         trains = permit.request.job.kind == "train"
         self._permit, self._on_progress, self._next_s = permit, on_progress, 0.0
-        self._stage = Stage.TRAINING if trains else Stage.EVALUATING
+        self._stage = JobStage.TRAINING if trains else JobStage.EVALUATING
         self._unit: Literal["steps", "records"] = "steps" if trains else "records"
-        self._loading = Progress(stage=Stage.LOADING, done=0, total=1, unit=self._unit)
+        self._loading = Progress(stage=JobStage.LOADING, done=0, total=1, unit=self._unit)
         if permit.request.inner_round.number == 1:
             self._loading.write(permit.site.progress_file)
 

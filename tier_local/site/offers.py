@@ -29,7 +29,7 @@ from tier_local.learning.models.model_cache import model_path
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, find_offered_task, store_offered_task
 from tier_local.site.policy.egress import EgressEvent, Payload, select_events
 from tier_local.site.policy.schema import Grant, Policy, read_policy
-from tier_local.site.scope import Scope
+from tier_local.site.scope import RequestScope
 from tier_local.site.settings import SiteFile
 
 MAX_SILENCE_S = 45
@@ -312,7 +312,7 @@ class Inbox:
             self._state = state
 
 
-def _build_scope(site: SiteFile, spec: TaskSpec, use: GrantedUse, round_number: int) -> Scope:
+def _build_scope(site: SiteFile, spec: TaskSpec, use: GrantedUse, round_number: int) -> RequestScope:
     text = spec.canonical_bytes().decode()
     job = JobHeader(kind=use, spec=text, parent_digest=ZERO_DIGEST, round_number=round_number)
-    return Scope(site, Precheck(job=job), purpose="rehearse")
+    return RequestScope(site, Precheck(job=job), purpose="rehearse")

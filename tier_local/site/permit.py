@@ -59,7 +59,7 @@ from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEve
 from tier_local.site.policy.resources import limit_memory
 from tier_local.site.policy.schema import Policy, read_policy
 from tier_local.site.records import Dataset, InventoryPermit, RecordCache, RecordStore, Selection
-from tier_local.site.scope import Purpose, Scope
+from tier_local.site.scope import Purpose, RequestScope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
 from tier_local.site.swarm import require_pinned_swarm
@@ -144,15 +144,15 @@ class SitePolicy:
                 round_number=1,
                 members=tuple(read_policy(self.site.policy_file).peers),
             )
-            return LocalPermit(Scope(self.site, DryRun(job=job), self.clock, request.purpose))
+            return LocalPermit(RequestScope(self.site, DryRun(job=job), self.clock, request.purpose))
         assert self.transport is not None
-        scope = Scope(self.site, request, self.clock)
+        scope = RequestScope(self.site, request, self.clock)
         store_offered_task(self.site.state_folder, scope.spec, read_policy(self.site.policy_file).grants)
         return Permit(scope, self.transport, origin)
 
     def refuse(self, request: Request, error: Exception) -> Released:
         """Log why a request was not admitted, and return the reply."""
-        return _fail(Scope(self.site, request, self.clock), error)
+        return _fail(RequestScope(self.site, request, self.clock), error)
 
 
 @dataclass(frozen=True)
@@ -192,7 +192,7 @@ class TaskPermit:
 
     checkpoints: RoundCheckpoints | None = None
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: RequestScope) -> None:
         self._scope, self._store, self._next_check_s = scope, RecordStore(scope), 0.0
         self.site, self.spec, self.request = scope.site, scope.spec, scope.request
         self.mechanism = create_mechanism(scope)
@@ -216,7 +216,7 @@ class Permit(TaskPermit):
 
     checkpoints: RoundCheckpoints
 
-    def __init__(self, scope: Scope, transport: FileTransport, origin: "Permit | None") -> None:
+    def __init__(self, scope: RequestScope, transport: FileTransport, origin: "Permit | None") -> None:
         self._workload, self._transport = _admit(scope), transport
         super().__init__(scope)
         self.checkpoints = RoundCheckpoints(self.site, self.spec, self.request)
@@ -281,13 +281,13 @@ class Permit(TaskPermit):
         match result:
             case results.Acceptance():
                 self._log_acceptance(result)
-            case results.Update() | results.Vote() | results.Counts() | results.Performance():
+            case results.Update() | results.SiteVote() | results.Counts() | results.Performance():
                 self._log_record_use()
                 self._log_result(result)
             case results.EncryptedUpdate():
                 self._log_record_use()
                 self._log_result(result.update)
-            case results.Average() | results.Receipt():
+            case results.Average() | results.ModelReceipt():
                 self._log_message(result)
             case results.MaskingKey():
                 result = self._hold(result)
@@ -388,7 +388,7 @@ class Permit(TaskPermit):
             log.append(event)
 
     def _log_message(
-        self, message: results.Acceptance | results.Receipt | results.Average | results.MaskingKey
+        self, message: results.Acceptance | results.ModelReceipt | results.Average | results.MaskingKey
     ) -> None:
         policy, payloads = self.read_policy(), results.list_payloads(self.spec, message)
         with self._scope.lock_log() as (log, now_unix_s):
@@ -477,7 +477,7 @@ class LocalPermit(TaskPermit):
     Its methods raise `PolicyRefusalError`. The records and any error must stay at the hospital.
     """
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: RequestScope) -> None:
         if scope.purpose == "rehearse":
             _admit(scope)
         else:
@@ -525,7 +525,7 @@ def reject(error: InnerRoundError) -> Released:
     return Released(encode_failure(error))
 
 
-def _admit(scope: Scope) -> Workload:
+def _admit(scope: RequestScope) -> Workload:
     """Apply every rule that needs no record."""
     site, spec, request = scope.site, scope.spec, scope.request
     _require_fit(request, spec)
@@ -557,7 +557,7 @@ def _require_fit(request: Request, spec: TaskSpec) -> None:
         raise InvalidInputError("updates are relayed only to the aggregator of a swarm")
 
 
-def _require_budgets(scope: Scope, policy: Policy, workload: Workload) -> None:
+def _require_budgets(scope: RequestScope, policy: Policy, workload: Workload) -> None:
     """Refuse now what could not be finished, or the earlier inner rounds would be spent in vain."""
     training, mechanism, trains = scope.spec.training, create_mechanism(scope), scope.use == "train"
     replies = training.max_inner_rounds - scope.request.inner_round.number + 1 if trains else 1
@@ -571,7 +571,7 @@ def _require_budgets(scope: Scope, policy: Policy, workload: Workload) -> None:
     mechanism.admit(policy, workload.unpaid_steps if trains else 1)
 
 
-def _measure(scope: Scope, policy: Policy, records: int, paid_steps: int = 0) -> Workload:
+def _measure(scope: RequestScope, policy: Policy, records: int, paid_steps: int = 0) -> Workload:
     rounded, steps = round_down_count(records, policy.min_group_records), None
     if scope.use == "train":
         steps = scope.spec.training.select_steps(rounded, scope.request.inner_round.number)
@@ -587,13 +587,13 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
         case Train():
             return results.EncryptedUpdate if spec.training.workflow == "swarm" else results.Update
         case Evaluate():
-            return results.Vote
+            return results.SiteVote
         case Statistics():
             return results.Counts
         case Validate():
             return results.Performance
         case Deliver():
-            return results.Receipt
+            return results.ModelReceipt
         case Aggregate():
             return results.Average
         case Mask():
@@ -603,13 +603,13 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
     assert_never(request)
 
 
-def _fail(scope: Scope, error: Exception) -> Released:
+def _fail(scope: RequestScope, error: Exception) -> Released:
     public, is_logged = log_failure(scope, error)
     # The summary takes a row of its own.
     return _attach_status(scope, encode_failure(public), with_summary=is_logged)
 
 
-def _attach_status(scope: Scope, meta: Meta, *, with_summary: bool) -> Released:
+def _attach_status(scope: RequestScope, meta: Meta, *, with_summary: bool) -> Released:
     site = scope.settings
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     if with_summary:

@@ -29,7 +29,7 @@ from tier_local.learning.kinds.base import AnyKind, EncodedDataset
 from tier_local.learning.training.task_model import AnyExample
 from tier_local.site.policy import consent
 from tier_local.site.policy.budgets import count_task_steps
-from tier_local.site.scope import Scope
+from tier_local.site.scope import RequestScope
 
 Dataset = EncodedDataset[AnyExample]
 Part = JobKind | Literal["test"]
@@ -125,7 +125,7 @@ class InventoryPermit:
 class RecordStore:
     """The data set of a request's task, and its consent ledger."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: RequestScope) -> None:
         self._scope, self._site = scope, scope.site
 
     def count_lines(self) -> int:

@@ -46,7 +46,7 @@ class Acceptance:
 
 
 @dataclass(frozen=True)
-class Receipt:
+class ModelReceipt:
     """The statement that the site has stored a task's final model."""
 
 
@@ -72,7 +72,7 @@ class Update(_Computed):
 
 
 @dataclass(frozen=True)
-class Vote(_Computed):
+class SiteVote(_Computed):
     """Sums of held-out losses, by adapter name."""
 
     sums: Mapping[str, StratumSums]
@@ -112,7 +112,7 @@ class Average:
 class MaskingKey:
     """The key that a site sends in place of a result, which it holds back for secure aggregation."""
 
-    held: Update | Vote
+    held: Update | SiteVote
     key: SignedKey
     start_digest: str
     """Digest of the adapter that the site received. All sums from one adapter must have the same sites."""
@@ -138,13 +138,15 @@ class MaskSeed:
     """The numbers of records by which the cohort was weighted."""
 
 
-FromRecords = Update | Vote | Counts | Performance
+FromRecords = Update | SiteVote | Counts | Performance
 """The results that a budget pays for."""
-Result = Acceptance | Receipt | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
+Result = (
+    Acceptance | ModelReceipt | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
+)
 
 
 def list_payloads(
-    spec: TaskSpec, result: Acceptance | Receipt | FromRecords | Average | MaskingKey
+    spec: TaskSpec, result: Acceptance | ModelReceipt | FromRecords | Average | MaskingKey
 ) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
@@ -152,14 +154,14 @@ def list_payloads(
             return [Payload.from_json("masking_key", result.key.model_dump())]
         case Acceptance():
             return [Payload.from_json("dry_run", {})]
-        case Receipt():
+        case ModelReceipt():
             return [Payload.from_json("receipt", {})]
         case Update():
             kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"
             adapter = _describe_file(kind, _iter_file(spec, result))
             metrics = {name: repr(value) for name, value in result.metrics.items()}
             return [adapter, Payload.from_json("metrics", metrics)] if metrics else [adapter]
-        case Vote():
+        case SiteVote():
             sums = {name: _format_sums(each) for name, each in result.sums.items()}
             return [Payload.from_json("loss_sums", sums)]
         case Counts():
@@ -178,13 +180,13 @@ def build_reply(
     match result:
         case Acceptance():
             return AcceptanceReply(key=result.key)
-        case Receipt():
+        case ModelReceipt():
             return AcceptanceReply()
         case Update():
             return _build_update_reply(result, publish(_iter_file(spec, result)))
         case EncryptedUpdate():
             return _build_update_reply(result.update, publish(result.chunks))
-        case Vote():
+        case SiteVote():
             return VoteReply(
                 sums={name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()}
             )

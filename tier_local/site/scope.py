@@ -50,7 +50,7 @@ _WAIVED_FOR_DELIVERY = set(Rule) - {Rule.TASKS, Rule.HOURS}
 
 
 @dataclass
-class Scope:
+class RequestScope:
     """A request at a site, whether or not the policy permits it.
 
     Attributes:

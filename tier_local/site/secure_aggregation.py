@@ -26,7 +26,7 @@ from tier_local.exchange.transfers import FileSource, fetch_adapter
 from tier_local.privacy.masking import MaskingSession, dither
 from tier_local.site.adapters import SiteAdapters
 from tier_local.site.policy.schema import Policy
-from tier_local.site.results import MaskedValues, MaskingKey, MaskSeed, Update, Vote
+from tier_local.site.results import MaskedValues, MaskingKey, MaskSeed, SiteVote, Update
 from tier_local.site.settings import SiteFile
 
 
@@ -45,11 +45,11 @@ class PendingResult:
         spec: TaskSpec,
         request: Request,
         adapters: SiteAdapters,
-        result: Update | Vote,
+        result: Update | SiteVote,
         records: int,
     ) -> None:
         self._site, self._spec, self._start = site, spec, adapters.distinct[PARENT]
-        self._remaining_parts = ["vote"] if isinstance(result, Vote) else [*masked_sums.list_parts(spec)]
+        self._remaining_parts = ["vote"] if isinstance(result, SiteVote) else [*masked_sums.list_parts(spec)]
         # Hashed as received. A server that gave all sites but one an adapter that training does not change
         # could otherwise subtract them from the sum (arXiv:2111.07380).
         digests = {
@@ -79,7 +79,7 @@ class PendingResult:
             label += digest_chunks(spec.manifest.iter_chunks(fitted))
         signature = self._session.join(request.keys, label, policy.peers, _get_min_sites(policy))
         self._counts, position = counts, sorted(request.keys).index(self._site.site)
-        if isinstance(result, Vote):
+        if isinstance(result, SiteVote):
             factor = compute_vote_scales(counts)[position]
             terms = masked_sums.iter_vote_terms(
                 {name: each.scale(factor) for name, each in result.sums.items()}

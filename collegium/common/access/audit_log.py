@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import BigInteger, String, func, select
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, Base, DigestText, Record
+from collegium.common.database.base import Address, Base, DataclassTable, DigestText
 from collegium.common.database.unit_of_work import Repository
 from contracts.audit.log import AuditEntry, AuditRow
 
@@ -41,7 +41,7 @@ class AuditLogRow(Base):
         return AuditRow.model_construct(**{name: getattr(self, name) for name in AuditRow.model_fields})
 
 
-class RefusalCount(Record):
+class RefusalCount(DataclassTable):
     """The number of repeats of one kind of refusal since its audit row."""
 
     __tablename__ = "audit_refusals"

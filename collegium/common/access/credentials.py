@@ -12,7 +12,7 @@ from typing import Any, Self
 from sqlalchemy import JSON, MetaData, String, Text, cast, delete, inspect, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.common.database.base import Record, RowNumber
+from collegium.common.database.base import DataclassTable, RowNumber
 from collegium.common.web.errors import UnauthenticatedError
 from collegium.common.web.tokens import generate_secret, hash_secret
 
@@ -21,7 +21,7 @@ UNIQUE_IDS = {"sqlite_autoincrement": True}
 """Options of an issuer's table. Ids are never reused, because ``issuers`` refers to them."""
 
 
-class DerivedRecord(Record):
+class DerivedRecord(DataclassTable):
     """A credential that is revoked with any of its ``issuers``."""
 
     __abstract__ = True
@@ -81,7 +81,7 @@ class ApiToken(Credential):
 
 
 @dataclass(frozen=True)
-class Lineage:
+class CredentialTree:
     """Tracks which of an API's credentials derive from which.
 
     Attributes:
@@ -96,7 +96,9 @@ class Lineage:
         """Return the ``kind:id`` string by which derived credentials refer to an issuer."""
         return f"{self.kinds[type(issuer)]}:{issuer.id}"
 
-    def collect_issuers(self, unit: Session, sources: Iterable[Record | None], now_unix_s: int) -> list[str]:
+    def collect_issuers(
+        self, unit: Session, sources: Iterable[DataclassTable | None], now_unix_s: int
+    ) -> list[str]:
         """Return the ``issuers`` of a credential that is derived from `sources`.
 
         Leaves out deleted ones, so that the list stays short when each token creates its successor.

@@ -39,7 +39,7 @@ class Base(DeclarativeBase):
     """Whether writes to the table are audited. False for bookkeeping, such as events and idempotency keys."""
 
 
-class Record(MappedAsDataclass, Base):
+class DataclassTable(MappedAsDataclass, Base):
     """Base of tables whose rows are used as dataclasses. Changes are saved only in a write transaction."""
 
     __abstract__ = True

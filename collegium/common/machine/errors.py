@@ -10,14 +10,14 @@ from collegium.common.web.errors import DatabaseUnavailableError
 from contracts.errors import ProtocolError
 
 
-class NotFoundError(CommandError):
+class UnknownItemError(CommandError):
     """The named task, hospital, token or job does not exist."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="not_found", exit_code=ExitCode.BAD_INPUT)
 
 
-class ConflictError(CommandError):
+class MachineStateError(CommandError):
     """The machine's current state does not allow the operation."""
 
     def __init__(self, message: str, code: str) -> None:

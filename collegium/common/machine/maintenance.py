@@ -19,7 +19,7 @@ from collegium.common.machine.backup_archive import (
     read_backup,
 )
 from collegium.common.machine.commands import DECISIONS_FOLDER, make_folder, owner_name, run_as_owner
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.units import install_units
 from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE, ApiSettings
 from collegium.common.system.files import PARTIAL_PREFIX, atomic_write
@@ -77,7 +77,7 @@ class InstallationMaintenance:
             make_folder(home, user)
             if user not in (None, owner_name(home)):
                 message = f"{home} is not empty, and belongs to {owner_name(home)}: move it away"
-                raise ConflictError(message, "not_empty")
+                raise MachineStateError(message, "not_empty")
             yield from run_as_owner(home, list[str], lambda: _extract(backup, file))
         self._upgrade_settings(file)
         self.finish_restore(file)
@@ -124,13 +124,13 @@ def _extract(backup: BackupReader, settings_file: Path) -> list[str]:
     The settings file comes last, so no service can start with half of its files.
 
     Raises:
-        ConflictError: The folder holds files, other than from an interrupted restore of this backup.
+        MachineStateError: The folder holds files, other than from an interrupted restore of this backup.
     """
     home, manifest = settings_file.parent, backup.manifest.model_dump_json()
     if not ((marker := home / _RESTORE_MARKER).exists() and marker.read_text() == manifest):
         if any(not name.startswith(PARTIAL_PREFIX) for _, _, files in os.walk(home) for name in files):
             message = f"{home} is not empty, and may be newer than the backup: move it away first"
-            raise ConflictError(message, "not_empty")
+            raise MachineStateError(message, "not_empty")
         atomic_write(marker, manifest.encode())
     if settings_file.exists():
         return ["An earlier attempt had extracted all files."]

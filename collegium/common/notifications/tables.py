@@ -2,10 +2,10 @@
 
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import DigestText, Record
+from collegium.common.database.base import DataclassTable, DigestText
 
 
-class SentNotice(Record):
+class SentNotice(DataclassTable):
     """A notice that has reached a destination. `digest` covers the destination's URL and the notice's key."""
 
     __tablename__ = "sent_notices"

@@ -8,7 +8,7 @@ from pydantic import ValidationError
 
 from collegium.common.system.files import PARTIAL_PREFIX, atomic_write, try_lock
 from collegium.verify.cache import Cache
-from collegium.verify.errors import InvalidInputError
+from collegium.verify.errors import VerificationInputError
 from collegium.verify.watch.status import WatchStatus
 from contracts.protocol.deployment import Deployment
 from contracts.sanitize import describe_validation_error
@@ -21,12 +21,12 @@ def open_folder(path: Path, deployment: Deployment, task: int) -> Iterator["Watc
     Deletes temporary files that a killed watcher left, and loads the status.
 
     Raises:
-        InvalidInputError: The folder is in use, damaged, or belongs to another deployment or task.
+        VerificationInputError: The folder is in use, damaged, or belongs to another deployment or task.
     """
     path.mkdir(parents=True, exist_ok=True)
     with (path / "lock").open("w") as lock:
         if not try_lock(lock):
-            raise InvalidInputError(f"another watcher uses {path}")
+            raise VerificationInputError(f"another watcher uses {path}")
         for left in path.glob(f"{PARTIAL_PREFIX}*"):
             left.unlink()
         yield WatchFolder(path, WatchStatus(chain=deployment.chain_id, contract=deployment.rounds, task=task))
@@ -43,13 +43,13 @@ class WatchFolder:
         except FileNotFoundError:
             self.status = new
         except ValidationError as error:
-            raise InvalidInputError(
+            raise VerificationInputError(
                 f"{path / 'status.json'} is damaged or from another release, delete it: "
                 f"{describe_validation_error(error)}"
             ) from error
         for name in ("chain", "contract", "task"):
             if getattr(self.status, name) != getattr(new, name):
-                raise InvalidInputError(f"{path} belongs to another {name}; use a new folder")
+                raise VerificationInputError(f"{path} belongs to another {name}; use a new folder")
 
     def save_status(self) -> None:
         """Write the watcher's status as JSON (``status.json``) and for Prometheus (``metrics.prom``)."""

@@ -15,7 +15,7 @@ from contracts.api.rounds import RoundResponse
 from contracts.protocol.phase import Phase
 from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.consortium.layout import RunLayout
-from tier_local.common.report import PROGRESS_FILE, Progress, Stage
+from tier_local.common.report import PROGRESS_FILE, JobStage, Progress
 
 POLL_INTERVAL_S = 2.0
 _PLAIN_LINE_EVERY = 0.5
@@ -89,7 +89,7 @@ class RoundWatcher:
             )
         for network, job in read_inner_progress(self.layout, self._phase_start_unix_s).items():
             # The total is unknown until every site has loaded its records.
-            has_total = job.stage not in (Stage.STARTING, Stage.LOADING)
+            has_total = job.stage not in (JobStage.STARTING, JobStage.LOADING)
             status = f"{job.stage} {job.done}/{job.total} {job.unit}" if has_total else job.stage
             fraction = job.done / job.total if has_total and job.total else 0
             if self.console.is_terminal:
@@ -169,7 +169,7 @@ def _read_recent(files: Iterable[Path], since_unix_s: float) -> list[Progress]:
 
 def _combine(parts: Sequence[Progress]) -> Progress:
     """Sum the progress of the hospitals that are in the earliest stage."""
-    stage = min((part.stage for part in parts), key=list(Stage).index)
+    stage = min((part.stage for part in parts), key=list(JobStage).index)
     slowest = [part for part in parts if part.stage is stage]
     done, total = sum(part.done for part in slowest), sum(part.total for part in slowest)
     return Progress(stage=stage, done=done, total=total, unit=parts[0].unit)

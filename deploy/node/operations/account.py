@@ -17,13 +17,13 @@ from pydantic import BaseModel
 from collegium.common.cli.lifetime import parse_lifetime_s
 from collegium.common.cli.output import CommandResult
 from collegium.common.machine.api.tokens import Scope
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.operations.declaration import Deferred, LocalOnly, Operation
 from collegium.common.system.files import locked_folder, sync_folder, write_private
 from collegium.common.system.settings_file import update_setting
 from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
 from contracts.protocol.terms import DAY_S
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from deploy.node.operations.inputs import PAYER_KEY, MessageRelay, OwnerKey
 from deploy.node.setup import KEY_FILE
 from tier_global.daemon.membership import Group, GroupMessage, Member, read_group
@@ -57,20 +57,20 @@ def _save_token(
     audit="sign in to the hub",
     save=_save_token,
 )
-def create_hub_token(node: Node) -> HubToken:
+def create_hub_token(node: NodeInstallation) -> HubToken:
     """Sign in to the hub with the node's key, for an operator token that is valid for one hour."""
     return HubToken(url=node.config.hub_url, secret=request_token(node.config))
 
 
 def _rotate(
-    node: Node, relay: MessageRelay, owner_key: SigningKey | None, progress: Callable[[str], None]
+    node: NodeInstallation, relay: MessageRelay, owner_key: SigningKey | None, progress: Callable[[str], None]
 ) -> dict[str, str]:
     config, home = node.config, node.config.file.parent
     if owner_key is None and config.wallet is None:
         owner_key = read_key(home / KEY_FILE if (home / KEY_FILE).exists() else config.key_file)
     if owner_key is None or owner_key.address != config.address:
         remedy = "pass it to `collegium node rotate --owner-key-file`"
-        raise ConflictError(
+        raise MachineStateError(
             f"this needs the key of the node's account, {config.address}: {remedy}", "wrong_key"
         )
     # The new key is on disk before it is on chain, so that an interrupted rotation can be repeated.
@@ -100,7 +100,9 @@ def _rotate(
     output="confirmed on chain: the node now signs as {result[signer]}, with {result[key_file]}. Make a new "
     "backup, and keep the account's own key: only that can replace the signing key",
 )
-def rotate_key(node: Node, relay: MessageRelay, owner_key: OwnerKey = None) -> Deferred[dict[str, str]]:
+def rotate_key(
+    node: NodeInstallation, relay: MessageRelay, owner_key: OwnerKey = None
+) -> Deferred[dict[str, str]]:
     """Replace the key that signs proposals, votes and approvals, on chain and in node.toml.
 
     The running node then uses it. The change is signed with the key of the node's own account.
@@ -116,7 +118,11 @@ class GroupOwner:
     payer_key: Annotated[SigningKey | None, PAYER_KEY] = None
 
     def send(
-        self, node: Node, kind: type[GroupMessage], addresses: dict[str, str], lifetime_s: int = DAY_S
+        self,
+        node: NodeInstallation,
+        kind: type[GroupMessage],
+        addresses: dict[str, str],
+        lifetime_s: int = DAY_S,
     ) -> Group:
         """Put a message on chain, and return the group's new state."""
         owner = self.owner_key or read_key(node.config.key_file)
@@ -128,7 +134,7 @@ def _format_group(result: Group) -> str:
 
 
 @Operation(route="GET /v1/group", command="group", scope=Scope.READ, output=_format_group)
-def get_group(node: Node) -> Group:
+def get_group(node: NodeInstallation) -> Group:
     """Show who owns this node's group, who receives its payouts, and whether they are held."""
     return read_group(connect_chain(node.config), node.config.address)
 
@@ -140,7 +146,7 @@ def get_group(node: Node) -> Group:
     output="The council can now admit {member} to group {result.group}.",
 )
 def consent_to_member(
-    node: Node,
+    node: NodeInstallation,
     owner: GroupOwner,
     member: Account,
     signer: Annotated[
@@ -161,7 +167,7 @@ def consent_to_member(
 @Operation(
     route=None, command="group --payee PAYEE", audit="set the group's payee to {payee}", output=_format_group
 )
-def set_payee(node: Node, owner: GroupOwner, payee: Account) -> Group:
+def set_payee(node: NodeInstallation, owner: GroupOwner, payee: Account) -> Group:
     """Send your group's payouts, including unclaimed ones, to this account."""
     return owner.send(node, PayeeChange, {"payee": payee})
 
@@ -172,6 +178,6 @@ def set_payee(node: Node, owner: GroupOwner, payee: Account) -> Group:
     audit="transfer the group to {successor}",
     output=_format_group,
 )
-def transfer_group(node: Node, owner: GroupOwner, successor: Account) -> Group:
+def transfer_group(node: NodeInstallation, owner: GroupOwner, successor: Account) -> Group:
     """Hand your group and its payouts to this account, another of its nodes. Only that can undo it."""
     return owner.send(node, OwnerChange, {"owner": successor})

@@ -8,14 +8,14 @@ from pydantic import Field, StrictBool
 from collegium.common.cli.lifetime import parse_lifetime_s
 from collegium.common.cli.output import CommandResult, bad_input, print_status
 from collegium.common.machine.api.tokens import Scope
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.operations.declaration import Caller, InBody, InUrl, LocalOnly, Operation
 from collegium.common.system.files import atomic_write
 from collegium.common.system.setup import lock_setup_folder
 from contracts.api.base import ListPage
 from contracts.digests import Digest
 from contracts.protocol.terms import format_unix_time
-from deploy.node.node import HospitalSummary, Node, NodeOverview, serve_invites
+from deploy.node.node import HospitalSummary, NodeInstallation, NodeOverview, serve_invites
 from deploy.node.setup import get_members_folder
 from tier_local.common.network import SiteName
 from tier_local.nvflare.provisioning.invites import MAX_LIFETIME_S, HospitalInvite, read_invites
@@ -41,13 +41,13 @@ def _format_hospitals(result: NodeOverview) -> str:
 
 
 @Operation(route="GET /v1/status", command="hospital", scope=Scope.READ, output=_format_hospitals)
-def get_status(node: Node) -> NodeOverview:
+def get_status(node: NodeInstallation) -> NodeOverview:
     """Show each hospital's connection, version and key, and the fingerprint of the network's CA."""
     return node.read_overview()
 
 
 @Operation(route="GET /v1/hospitals", command=None, scope=Scope.READ)
-def list_hospitals(node: Node, caller: Caller) -> ListPage[HospitalSummary]:
+def list_hospitals(node: NodeInstallation, caller: Caller) -> ListPage[HospitalSummary]:
     """List the network's hospitals."""
     return caller.paging.by_position(node.read_overview().hospitals)
 
@@ -60,7 +60,7 @@ def list_hospitals(node: Node, caller: Caller) -> ListPage[HospitalSummary]:
     output="{name} is listed; it needs an invite to connect",
 )
 def put_hospital(
-    node: Node,
+    node: NodeInstallation,
     name: HospitalName,
     policy_digest: Annotated[
         Digest | Literal["keep"] | None,
@@ -84,7 +84,7 @@ def put_hospital(
     audit="remove hospital {name}",
     output="{name} is removed, and can no longer connect",
 )
-def remove_hospital(node: Node, name: HospitalName) -> None:
+def remove_hospital(node: NodeInstallation, name: HospitalName) -> None:
     """Remove a hospital. The server disconnects it, and refuses its certificate from now on."""
     node.remove_hospital(name)
 
@@ -95,7 +95,7 @@ def _require_new_file(file: Path) -> Path:
     return file
 
 
-def _require_certifier(node: Node, wait: WaitForRequest = False) -> dict[str, object]:
+def _require_certifier(node: NodeInstallation, wait: WaitForRequest = False) -> dict[str, object]:
     if node.config.api is None and not wait:
         raise bad_input("the node has no API that could sign the hospital's request: pass --wait", "no_api")
     return {}
@@ -115,11 +115,11 @@ def _save_invite(
     if not wait:
         return CommandResult(data, text)
     print_status(text)
-    node = Node.open(settings_file)
+    node = NodeInstallation.open(settings_file)
     serve_invites(settings_file, lambda: name not in node.list_open_invites())
     issued = read_invites(get_members_folder(node.config)).get(name)
     if issued is None or issued.signed is None:
-        raise ConflictError("the invite has expired or was revoked: create another", "not_certified")
+        raise MachineStateError("the invite has expired or was revoked: create another", "not_certified")
     return CommandResult(data, f"{name} is certified")
 
 
@@ -136,7 +136,7 @@ def _parse_invite_lifetime_s(text: str) -> int:
     save=_save_invite,
 )
 def invite_hospital(
-    node: Node,
+    node: NodeInstallation,
     name: HospitalName,
     ttl_s: Annotated[
         int,

@@ -11,7 +11,7 @@ from collegium.common.machine.operations.declaration import InUrl, LocalOnly
 from collegium.common.system.text_file import read_text
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.protocol.terms import DAY_S
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from tier_global.daemon.membership import Member
 from tier_global.keys import SigningKey, read_key
 from tier_global.node.hub_link import connect_hub
@@ -48,7 +48,7 @@ class MessageRelay:
         ),
     ] = DAY_S
 
-    def open_member(self, node: Node) -> Member:
+    def open_member(self, node: NodeInstallation) -> Member:
         """Return what signs and sends the node's messages."""
         return Member(
             node.config, self.payer_key or connect_hub(node.config, self.hub_token), self.lifetime_s

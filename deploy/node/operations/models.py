@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field
 
 from collegium.common.cli.output import CommandResult
 from collegium.common.machine.api.tokens import Scope
-from collegium.common.machine.errors import ConflictError, NotFoundError
+from collegium.common.machine.errors import MachineStateError, UnknownItemError
 from collegium.common.machine.operations.declaration import (
     Caller,
     Deferred,
@@ -27,7 +27,7 @@ from contracts.api.base import StrictInteger
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.validation.results import VALIDATION_FILE, Validation
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from deploy.node.operations.inputs import TaskId, TaskNumber
 from tier_global.node import withdrawal
 from tier_global.node.config import NodeConfig
@@ -116,12 +116,12 @@ def _save_model(
     audit="fetch the model of task {task}",
     save=_save_model,
 )
-def fetch_model(node: Node, task: TaskId) -> Deferred[FetchedModel]:
+def fetch_model(node: NodeInstallation, task: TaskId) -> Deferred[FetchedModel]:
     """Download a task's spec and latest adapter, verify them against the chain, and export it for PEFT."""
     state = connect_chain(node.config).task(task)
     if state.parent_digest == state.terms.initial_adapter_digest:
         message = f"no round of task {task} is final yet ({state.rounds_played} played); try again later"
-        raise ConflictError(message, "no_model")
+        raise MachineStateError(message, "no_model")
     return Deferred(partial(_fetch, node.config, task))
 
 
@@ -133,10 +133,10 @@ def download_model_file(caller: Caller, task: TaskId, file: Annotated[ModelFile,
     """
     if not (path := _get_model_folder(caller.settings_file, task) / file).exists():
         if file == VALIDATION_FILE:
-            raise NotFoundError(f"once the model is validated, fetch it: POST /v1/tasks/{task}/model")
+            raise UnknownItemError(f"once the model is validated, fetch it: POST /v1/tasks/{task}/model")
         if path.with_name("adapter.safetensors").exists():
-            raise NotFoundError(f"there is no {file}: full fine-tuning needs `collegium export`")
-        raise NotFoundError(f"fetch the model first: POST /v1/tasks/{task}/model")
+            raise UnknownItemError(f"there is no {file}: full fine-tuning needs `collegium export`")
+        raise UnknownItemError(f"fetch the model first: POST /v1/tasks/{task}/model")
     return path
 
 
@@ -153,7 +153,7 @@ def _format_validation(result: Validation) -> str:
     output=_format_validation,
 )
 def validate(
-    node: Node,
+    node: NodeInstallation,
     task: TaskId,
     repeat: Annotated[
         bool, InUrl("Ask the hospitals again, even if they have validated this model.")
@@ -191,7 +191,7 @@ def validate_adapter(
     output=lambda result: withdrawal.format_withdrawal(result),
 )
 def report_withdrawal(
-    node: Node,
+    node: NodeInstallation,
     task_digest: Annotated[
         DigestOrNumber, InBody("The digest of the task's spec, or its ID.", flag="--task")
     ],

@@ -8,7 +8,7 @@ from collegium.common.machine.api.tokens import Scope
 from collegium.common.machine.operations.commands import Notify
 from collegium.common.machine.operations.declaration import Deferred, InUrl, Operation
 from collegium.common.system.checks import DoctorReport, all_pass
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from deploy.node.operations.inputs import TaskNumber
 from tier_global.daemon.doctor import run_service_checks
 from tier_global.node.config import NodeConfig
@@ -36,7 +36,7 @@ def _format_activity(result: NodeStatus) -> str:
 
 
 @Operation(route="GET /v1/activity", command="status", scope=Scope.READ, output=_format_activity)
-def get_activity(node: Node) -> NodeStatus:
+def get_activity(node: NodeInstallation) -> NodeStatus:
     """Show the node's signing key, its admission on chain, and its replies and failures in rounds."""
     return read_status(node.config)
 
@@ -55,7 +55,7 @@ def _check_node(
 
 @Operation(route="POST /v1/doctor", command="doctor", scope=Scope.OPERATE)
 def run_doctor(
-    node: Node,
+    node: NodeInstallation,
     task: Annotated[TaskNumber | None, InUrl("Also check that the hospitals can run this task.")] = None,
     notify: Notify = False,
 ) -> Deferred[DoctorReport]:

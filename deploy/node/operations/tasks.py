@@ -10,7 +10,7 @@ from pydantic import BaseModel, StrictBool
 
 from collegium.common.cli.output import print_status
 from collegium.common.machine.api.tokens import Scope
-from collegium.common.machine.errors import ConflictError, NotFoundError
+from collegium.common.machine.errors import MachineStateError, UnknownItemError
 from collegium.common.machine.operations.commands import Yes, confirm
 from collegium.common.machine.operations.declaration import (
     Caller,
@@ -27,7 +27,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.messages import Approval, Revocation
 from contracts.sanitize import sanitize_line
-from deploy.node.node import Node, NodeTask
+from deploy.node.node import NodeInstallation, NodeTask
 from deploy.node.operations.inputs import PAYER_KEY, MessageRelay, TaskId
 from tier_global.daemon.doctor import run_node_checks
 from tier_global.keys import SigningKey
@@ -55,40 +55,40 @@ def _format_tasks(result: ListPage[TaskStatus]) -> str:
 
 
 @Operation(route="GET /v1/lifecycles", command="tasks", scope=Scope.READ, output=_format_tasks)
-def list_lifecycles(node: Node, caller: Caller) -> ListPage[TaskStatus]:
+def list_lifecycles(node: NodeInstallation, caller: Caller) -> ListPage[TaskStatus]:
     """Show the state of each task and template at the network and its hospitals, and for whom it waits."""
     return caller.paging.by_position(node.list_tasks())
 
 
 @Operation(route="GET /v1/tasks", command=None, scope=Scope.READ)
-def list_tasks(node: Node, caller: Caller) -> ListPage[NodeTask]:
+def list_tasks(node: NodeInstallation, caller: Caller) -> ListPage[NodeTask]:
     """List the tasks on chain, with their state at each hospital, their waits and the network's points."""
     indexes = caller.paging.select_indexes(node.count_tasks())
     return caller.paging.respond(indexes.map(lambda index: node.read_task(index + 1)))
 
 
 @Operation(route="GET /v1/tasks/{task}", command=None, scope=Scope.READ)
-def get_task(node: Node, task: TaskId) -> NodeTask:
+def get_task(node: NodeInstallation, task: TaskId) -> NodeTask:
     """Get a task's state on chain and at each hospital, its waits, and the network's points."""
     return node.read_task(task)
 
 
 @Operation(route="GET /v1/tasks/{task}/lifecycle", command=None, scope=Scope.READ)
-def get_lifecycle(node: Node, task: TaskId) -> TaskStatus:
+def get_lifecycle(node: NodeInstallation, task: TaskId) -> TaskStatus:
     """Get a task's state and waits as the node last saw them. This works while the chain is down."""
     if (found := next((each for each in node.list_tasks() if each.task == task), None)) is None:
-        raise NotFoundError(f"the node does not track task {task}")
+        raise UnknownItemError(f"the node does not track task {task}")
     return found
 
 
 @Operation(route="GET /v1/tasks/{task}/terms", command=None, scope=Scope.OPERATE)
-def review_task(node: Node, task: TaskId) -> NodeTask:
+def review_task(node: NodeInstallation, task: TaskId) -> NodeTask:
     """Describe the terms of a task that the node can approve. The node signs in to the hub for this."""
     return node.review_task(task)
 
 
 def _confirm_terms(
-    node: Node, task: int, relay: MessageRelay, spec: Path | None, yes: Yes = False
+    node: NodeInstallation, task: int, relay: MessageRelay, spec: Path | None, yes: Yes = False
 ) -> dict[str, object]:
     review = relay.open_member(node).review_task(task, spec)
     print_status(review.describe())
@@ -98,7 +98,7 @@ def _confirm_terms(
 
 
 def _approve(
-    node: Node,
+    node: NodeInstallation,
     task: int,
     relay: MessageRelay,
     spec: Path | None,
@@ -119,7 +119,7 @@ def _approve(
         checks = run_node_checks(node.config, review.spec, with_hub=with_hub, rounds=review.terms.rounds)
         if not all_pass(checks):
             failures = format_checks(check for check in checks if check.state == "failed")
-            raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
+            raise MachineStateError(f"nothing was signed:\n{failures}", "not_ready")
     policy = build_inner_process(node.config).network_policy()
     with decisions.suspend(task):
         signed = member.approve(review, policy)
@@ -146,7 +146,7 @@ def _format_approval(result: ApprovalResult, relay: MessageRelay) -> str:
     output=_format_approval,
 )
 def approve_task(
-    node: Node,
+    node: NodeInstallation,
     task: TaskId,
     relay: MessageRelay,
     terms_digest: Annotated[Digest, InBody("Confirms that these terms were read.", has_option=False)],
@@ -164,7 +164,7 @@ def approve_task(
     has signed before.
     """
     if terms_digest != (actual := connect_chain(node.config).task(task).terms.digest):
-        raise ConflictError(f"task {task} has the terms {actual}", "wrong_terms")
+        raise MachineStateError(f"task {task} has the terms {actual}", "wrong_terms")
     now = now or not doctor or relay.payer_key is not None or spec is not None
     return Deferred(partial(_approve, node, task, relay, spec, now=now, doctor=doctor))
 
@@ -176,7 +176,7 @@ def approve_task(
     audit="refuse task {task}",
     output="task {task} is refused; you can still take part later",
 )
-def refuse_task(node: Node, task: TaskId) -> None:
+def refuse_task(node: NodeInstallation, task: TaskId) -> None:
     """Refuse a task that the node has not signed. Its hospitals and the hub learn that."""
     node.refuse_task(task)
 
@@ -190,7 +190,9 @@ def _warn_of_fine(task: int) -> dict[str, object]:
     return {}
 
 
-def _revoke(node: Node, task: int, relay: MessageRelay, progress: Callable[[str], None]) -> Revocation:
+def _revoke(
+    node: NodeInstallation, task: int, relay: MessageRelay, progress: Callable[[str], None]
+) -> Revocation:
     progress("waiting for the revocation to appear on chain")
     return relay.open_member(node).revoke(task)
 
@@ -203,7 +205,7 @@ def _revoke(node: Node, task: int, relay: MessageRelay, progress: Callable[[str]
     ask=_warn_of_fine,
     output="confirmed on chain: {result.node} no longer approves task {task}",
 )
-def revoke_task(node: Node, task: TaskId, relay: MessageRelay) -> Deferred[Revocation]:
+def revoke_task(node: NodeInstallation, task: TaskId, relay: MessageRelay) -> Deferred[Revocation]:
     """Revoke the signed approval of a task. The node stops working on it at once, even in an open round.
 
     A reply that is then missing can count as a fault, which is fined in a paid task.
@@ -213,7 +215,9 @@ def revoke_task(node: Node, task: TaskId, relay: MessageRelay) -> Deferred[Revoc
     return Deferred(partial(_revoke, node, task, relay))
 
 
-def _leave(node: Node, relay: MessageRelay, progress: Callable[[str], None]) -> dict[str, list[int]]:
+def _leave(
+    node: NodeInstallation, relay: MessageRelay, progress: Callable[[str], None]
+) -> dict[str, list[int]]:
     progress("waiting for the revocations to appear on chain")
     return {"revoked": relay.open_member(node).leave()}
 
@@ -228,7 +232,7 @@ def _leave(node: Node, relay: MessageRelay, progress: Callable[[str], None]) -> 
     "and collateral are paid to it. Once your pay has arrived (it is held while a group's owner is "
     "dismissed), the hub's admin ends the membership with `collegium api end_enrolment`",
 )
-def revoke_all_tasks(node: Node, relay: MessageRelay) -> Deferred[dict[str, list[int]]]:
+def revoke_all_tasks(node: NodeInstallation, relay: MessageRelay) -> Deferred[dict[str, list[int]]]:
     """Leave all unfinished tasks. This fails while the node is selected for an open round."""
     return Deferred(partial(_leave, node, relay))
 
@@ -241,13 +245,15 @@ def _format_submission(result: dict[str, Any]) -> str:
 @Operation(
     route=None, command="submit", audit="submit the message for task {task}", output=_format_submission
 )
-def submit_message(node: Node, task: TaskId, payer_key: Annotated[SigningKey, PAYER_KEY]) -> dict[str, Any]:
+def submit_message(
+    node: NodeInstallation, task: TaskId, payer_key: Annotated[SigningKey, PAYER_KEY]
+) -> dict[str, Any]:
     """Send the node's stored proposal, vote or attestation directly to the chain, bypassing the hub."""
     return asdict(submit_recorded_message(node.config, task, payer_key))
 
 
 @Operation(route="GET /v1/task-templates", command=None, scope=Scope.READ)
-def list_templates(node: Node, caller: Caller) -> ListPage[TaskStatus]:
+def list_templates(node: NodeInstallation, caller: Caller) -> ListPage[TaskStatus]:
     """List the templates for which the node asks its hospitals for counts."""
     return caller.paging.by_position([each for each in node.list_tasks() if each.task is None])
 
@@ -259,7 +265,7 @@ def list_templates(node: Node, caller: Caller) -> ListPage[TaskStatus]:
     audit="refuse template {digest}",
     output="template {digest} is refused; you can still take part later",
 )
-def refuse_template(node: Node, digest: TemplateDigest) -> None:
+def refuse_template(node: NodeInstallation, digest: TemplateDigest) -> None:
     """Keep the node from counting for a template by itself. Its hospitals and the hub learn that."""
     node.refuse_task(digest)
 
@@ -282,7 +288,9 @@ def _format_statistics(result: DatasetStatistics) -> str:
     output=_format_statistics,
 )
 def report_statistics(
-    node: Node, digest: TemplateDigest, share: Annotated[bool, InUrl("Send the totals to the hub.")] = True
+    node: NodeInstallation,
+    digest: TemplateDigest,
+    share: Annotated[bool, InUrl("Send the totals to the hub.")] = True,
 ) -> Deferred[DatasetStatistics]:
     """Count the hospitals' records by label and feature, to see whether a task is feasible.
 

@@ -38,7 +38,7 @@ from orchestrator.chain.ports import (
     TransactionLane,
 )
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.common.tracing import Attribute, span
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
@@ -106,7 +106,7 @@ class OutboxProcessor:
     database: Database
     lane: TransactionLane
     reader: ChainReader
-    clock: Clock
+    clock: WallClock
     rules: OutboxRules
     _sent_unix_s: dict[str, int] = field(default_factory=dict, init=False)
 

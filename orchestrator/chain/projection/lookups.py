@@ -3,7 +3,7 @@
 from collegium.common.web.errors import NotAllowedError, NotFoundError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import UnitOfWork
 
 
@@ -48,7 +48,7 @@ def require_node(unit: UnitOfWork, node: str) -> NodeState:
     return state
 
 
-def chain_time_unix_s(unit: UnitOfWork, clock: Clock) -> int:
+def chain_time_unix_s(unit: UnitOfWork, clock: WallClock) -> int:
     """Return the last indexed block's time, by which deadlines are judged; local time if none."""
     last = unit[ProjectionRepository].last_block()
     return clock.now_unix_s() if last is None else last.timestamp_unix_s

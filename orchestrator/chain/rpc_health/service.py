@@ -21,7 +21,7 @@ from orchestrator.chain.rpc_health.assessment import (
     find_first_disputed_block,
 )
 from orchestrator.chain.rpc_health.tables import EndpointHealth
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 
 CHECK_INTERVAL_S = 10
@@ -49,7 +49,7 @@ class RpcHealthCheck:
     """
 
     database: Database
-    clock: Clock
+    clock: WallClock
     pool: EndpointPool
     deployment: Deployment
     confirmations: int

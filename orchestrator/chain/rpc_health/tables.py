@@ -3,10 +3,10 @@
 from sqlalchemy import String, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.common.database.base import Record
+from collegium.common.database.base import DataclassTable
 
 
-class EndpointHealth(Record):
+class EndpointHealth(DataclassTable):
     """The result of an endpoint's latest health check.
 
     Attributes:

@@ -13,7 +13,7 @@ from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.terms import parse_term_assignments
 from contracts.task.data import example_parts
 from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
-from orchestrator.dashboard.html_route import Problem
+from orchestrator.dashboard.html_route import PageError
 from orchestrator.governance.drafts.rules import InvalidDraftError
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.lifecycle import load_template_parts, redact_part
@@ -47,7 +47,7 @@ def draft_task(
             return ctx.render("tasks/new", task_templates=templates, spec=None)
         spec = drafts.load_source(defaults.task_template)
     except InvalidDraftError as error:
-        problem = Problem.from_error(error)
+        problem = PageError.from_error(error)
         return ctx.render("tasks/new", 422, task_templates=templates, spec=None, problem=problem)
     defaults = defaults.model_copy(update={"start_from": start_from})
     with ctx.services.database.read() as unit:

@@ -46,7 +46,7 @@ class ActionSignatureRequest(Body):
     signature: MemberSignature
 
 
-class DraftRequest(Body):
+class ActionDraftRequest(Body):
     """The contract call that the council should authorise."""
 
     call: _CallByKind
@@ -82,7 +82,7 @@ def submit_action(
 
 
 @router.post("/governance-action-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
-def draft_action(request: DraftRequest, services: ServicesDep) -> GovernanceActionResponse:
+def draft_action(request: ActionDraftRequest, services: ServicesDep) -> GovernanceActionResponse:
     """Draft a governance action of any kind, for example to waive a fine. Idempotent."""
     return services[GovernanceActionService].draft_action(request.call)
 

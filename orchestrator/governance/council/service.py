@@ -32,7 +32,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import CouncilState
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.common.errors import BadSignatureError
 from orchestrator.common.versions import check_version, compute_task_version
 from orchestrator.database import Database, UnitOfWork
@@ -72,7 +72,7 @@ class GovernanceActionService:
     database: Database
     artifacts: ArtifactStore
     deployment: Deployment
-    clock: Clock
+    clock: WallClock
     signatures: SignatureService
 
     def council(self) -> CouncilResponse:
@@ -306,7 +306,7 @@ class GovernanceActionService:
 
 
 def load_actions(
-    unit: UnitOfWork, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
+    unit: UnitOfWork, clock: WallClock, after: Key | None, limit: int, status: Literal["waiting"] | None
 ) -> Page[GovernanceActionResponse]:
     """Return one page of governance actions, newest first.
 
@@ -328,7 +328,7 @@ def load_actions(
     return Page.from_rows(responses, limit, lambda response: (numbers[response.action],))
 
 
-def queue_executable_actions(database: Database, clock: Clock) -> None:
+def queue_executable_actions(database: Database, clock: WallClock) -> None:
     """Queue a chain transaction for each unsent governance action that has enough council signatures.
 
     Actions are normally queued when they are signed. This catches those that became executable later, after a
@@ -363,7 +363,7 @@ def _call_to_send(
 
 
 def _responses(
-    unit: UnitOfWork, records: Sequence[ActionRecord], clock: Clock
+    unit: UnitOfWork, records: Sequence[ActionRecord], clock: WallClock
 ) -> list[GovernanceActionResponse]:
     council = unit[ProjectionRepository].council() or CouncilState()
     now_unix_s = chain_time_unix_s(unit, clock)

@@ -22,7 +22,7 @@ from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Enrolment
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -55,7 +55,7 @@ class EnrolmentService:
 
     database: Database
     deployment: Deployment
-    clock: Clock
+    clock: WallClock
     signatures: SignatureService
     actions: GovernanceActionService
 

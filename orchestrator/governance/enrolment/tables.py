@@ -6,11 +6,11 @@ from sqlalchemy import BigInteger, ForeignKey, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.access.credentials import DerivedRecord
-from collegium.common.database.base import Address, DigestText, Record, RowNumber
+from collegium.common.database.base import Address, DataclassTable, DigestText, RowNumber
 from contracts.api.enrolment import EnrolmentStatus
 
 
-class EnrolmentRecord(Record):
+class EnrolmentRecord(DataclassTable):
     """A signed enrolment statement and its status."""
 
     __tablename__ = "enrolments"

@@ -15,7 +15,7 @@ from collegium.common.web.errors import NotAllowedError, UnprocessableError
 from contracts.digests import sha256_digest
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.common.versions import check_version
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
@@ -38,7 +38,7 @@ class PolicyService:
     """Publishes network policies."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def publish_policy(
         self, caller: Principal, node: str, document: dict[str, Any], expected: frozenset[str] | None

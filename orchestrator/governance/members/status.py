@@ -11,12 +11,12 @@ from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress
 from contracts.versions import NODE_MESSAGES
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.policies import require_operator
-from orchestrator.governance.members.tables import Contact, Site
+from orchestrator.governance.members.tables import Contact, ReportedSite
 from orchestrator.tasks.lifecycle import store_reports
 from orchestrator.web.access.principal import Principal
 
@@ -28,7 +28,7 @@ class StatusService:
     """Stores status reports. An unchanged report creates no audit row and no event."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
         """Replace a network's reported sites and tasks, record the time of contact, and return its status.
@@ -53,9 +53,9 @@ class StatusService:
             jobs = [job.model_dump() for job in status.jobs]
             unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s, jobs, status.version))
             store_reports(unit, node, status.tasks, now_unix_s)
-            known = {site.name: site for site in unit.scalars(select(Site).filter_by(node=node))}
+            known = {site.name: site for site in unit.scalars(select(ReportedSite).filter_by(node=node))}
             for reported in status.sites:
-                site = known.pop(reported.name, None) or Site(
+                site = known.pop(reported.name, None) or ReportedSite(
                     node, reported.name, reported.problem, now_unix_s
                 )
                 if site.problem != reported.problem:
@@ -92,7 +92,7 @@ class StatusService:
         """
         require_operator(caller, node)
         with self.database.write() as unit:
-            site = unit.get(Site, (node, name))
+            site = unit.get(ReportedSite, (node, name))
             if site is None:
                 raise NotFoundError(f"{node} has not reported a site named {name}")
             if site.summary != (text := summary.model_dump_json()):
@@ -104,7 +104,7 @@ def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, Networ
     """Return the last reported status of one network or of all, keyed by node address."""
     only = {} if node is None else {"node": node}
     sites = defaultdict(list)
-    for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
+    for site in sorted(unit.scalars(select(ReportedSite).filter_by(**only)), key=lambda site: site.name):
         sites[site.node].append(SiteResponse.model_validate(site))
     return {
         contact.node: NetworkStatusResponse.from_source(
@@ -118,7 +118,7 @@ def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, Networ
 
 def load_egress(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
     """Return the summaries of outgoing data that a network's hospitals share, sorted by site name."""
-    query = select(Site.name, Site.summary_unix_s, Site.summary).filter_by(node=node)
+    query = select(ReportedSite.name, ReportedSite.summary_unix_s, ReportedSite.summary).filter_by(node=node)
     return [
         SiteEgressResponse.from_source(
             EgressSummary.model_validate_json(text), site=name, reported_unix_s=unix_s
@@ -137,7 +137,9 @@ def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse
     digest = require_task(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()
     reported: dict[str, list[TaskEgress]] = defaultdict(list)
-    for node, text in unit.execute(select(Site.node, case((Site.summary.contains(digest), Site.summary)))):
+    for node, text in unit.execute(
+        select(ReportedSite.node, case((ReportedSite.summary.contains(digest), ReportedSite.summary)))
+    ):
         sites[node] += 1
         tasks = () if text is None else EgressSummary.model_validate_json(text).tasks
         reported[node] += [each for each in tasks if each.spec_digest == digest]

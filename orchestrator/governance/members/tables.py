@@ -6,12 +6,12 @@ from typing import Any
 from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DigestText, Record, RowNumber
+from collegium.common.database.base import Address, DataclassTable, DigestText, RowNumber
 from contracts.api.status import SiteProblem
 from contracts.api.withdrawals import Remedy
 
 
-class Contact(Record):
+class Contact(DataclassTable):
     """A network's last status report, without its sites. Updating it alone is not an audited change."""
 
     __tablename__ = "contacts"
@@ -25,7 +25,7 @@ class Contact(Record):
     version: Mapped[str | None] = mapped_column(String(50), default=None)
 
 
-class Site(Record):
+class ReportedSite(DataclassTable):
     """A hospital, as its network reported it. `summary` is an `EgressSummary` as JSON."""
 
     __tablename__ = "sites"
@@ -40,7 +40,7 @@ class Site(Record):
     version: Mapped[str | None] = mapped_column(String(50), default=None)
 
 
-class Withdrawal(Record):
+class Withdrawal(DataclassTable):
     """A withdrawal of consent and its remedy."""
 
     __tablename__ = "withdrawals"
@@ -57,7 +57,7 @@ class Withdrawal(Record):
     remedied_unix_s: Mapped[int | None] = mapped_column(default=None)
 
 
-class PolicyVersion(Record):
+class PolicyVersion(DataclassTable):
     """One version of a network's policy. `digest` is the SHA-256 of its canonical JSON."""
 
     __tablename__ = "policies"

@@ -14,7 +14,7 @@ from contracts.api.lineage import find_descendants
 from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -32,7 +32,7 @@ class WithdrawalService:
     """Stores withdrawals and their remedies."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def report(
         self, caller: Principal, node: str, task: int, first_round: int, records: int

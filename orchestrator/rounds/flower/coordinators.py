@@ -15,7 +15,7 @@ from sqlalchemy import select
 from collegium.common.system.clock import has_elapsed
 from orchestrator.chain.outbox.rules import retry_delay_s
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -41,7 +41,7 @@ class CoordinatorRuns:
 
     database: Database
     flower: FlowerRuns
-    clock: Clock
+    clock: WallClock
     follow_every_s: int
     _thread: ThreadPoolExecutor = field(
         default_factory=lambda: ThreadPoolExecutor(max_workers=1, thread_name_prefix="flower")

@@ -6,14 +6,14 @@ from typing import Literal
 from sqlalchemy import Index, String, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from collegium.common.database.base import Record, RowNumber
+from collegium.common.database.base import DataclassTable, RowNumber
 
 ERROR_LENGTH = 500
 FlowerRunStatus = Literal["submitting", "running", "completed", "failed", "stopped", "lost"]
 UNFINISHED = ("submitting", "running")
 
 
-class FlowerRunRecord(Record):
+class FlowerRunRecord(DataclassTable):
     """One attempt to run a round's coordinator. ``run_id`` is None until Flower accepts the run."""
 
     __tablename__ = "flower_runs"

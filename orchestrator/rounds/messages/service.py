@@ -31,7 +31,7 @@ from orchestrator.chain.projection.state import NodeState, RoundState
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.batcher import Batcher
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.messages import rules as admission
 
@@ -60,7 +60,7 @@ class MessageService:
     database: Database
     artifacts: ArtifactStore
     deployment: Deployment
-    clock: Clock
+    clock: WallClock
     signatures: SignatureService
     allowance: GasAllowance
 

@@ -8,7 +8,7 @@ from sqlalchemy import delete
 
 from collegium.common.web.audit_context import get_quota_account
 from collegium.common.web.errors import ConflictError, TooManyRequestsError, UnprocessableError
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
 from orchestrator.web.idempotency.tables import IdempotencyRecord
 
@@ -25,7 +25,7 @@ class IdempotencyService:
     """Claims idempotency keys and stores responses. The claim of a crashed process expires."""
 
     database: Database
-    clock: Clock
+    clock: WallClock
 
     def begin(self, *, owner: str, operation: str, key: str, request: bytes) -> IdempotencyRecord:
         """Reserve an idempotency key for a request, or return the response that is already stored for it.

@@ -5,10 +5,10 @@ from typing import Any
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Record
+from collegium.common.database.base import DataclassTable
 
 
-class IdempotencyRecord(Record):
+class IdempotencyRecord(DataclassTable):
     """One idempotent request. `scope` hashes caller, operation and key; `fingerprint` hashes the request.
 
     Only the holder of `claim` may store the response. `status` is None until then, and `body` stays None if

@@ -10,7 +10,7 @@ from orchestrator.chain.outbox.rules import is_retry_due
 from orchestrator.chain.ports import ChainReader, Claim
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
-from orchestrator.common.clock import Clock
+from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.coordinators import needs_coordinator
@@ -44,7 +44,7 @@ class Reconciler:
 
     database: Database
     reader: ChainReader
-    clock: Clock
+    clock: WallClock
     starts_coordinators: bool
     treasury: str | None = None
     can_run_round: Callable[[TaskState], bool] | None = None

@@ -17,7 +17,7 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
-from deploy.hub.superlink_client import Registration, fetch_superlink_nodes, register_node, unregister_node
+from deploy.hub.superlink_client import RegisteredKey, fetch_superlink_nodes, register_node, unregister_node
 from orchestrator.chain.ports import RequestRound
 from tests.chain.anvil import running_anvil
 from tests.chain.world import INITIAL_ADAPTER, MANIFEST, World
@@ -484,7 +484,7 @@ def test_a_killed_node_reconnects_at_once_but_its_copy_is_refused(tmp_path: Path
         assert "SuperNode ID" not in rig.read_log("copy")
 
 
-def registered(rig: FlowerRig) -> dict[str, Registration]:
+def registered(rig: FlowerRig) -> dict[str, RegisteredKey]:
     known = fetch_superlink_nodes(rig.client_home)
     assert known.online == set()
     return known.keys

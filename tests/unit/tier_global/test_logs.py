@@ -13,7 +13,7 @@ from contracts.protocol.messages import Opening
 from contracts.protocol.phase import Phase
 from contracts.sanitize import MAX_LOGGED_CHARACTERS, describe_validation_error
 from tests.support.global_sim import Sim, SimMailbox
-from tier_global.coordinator.mailbox import Delivery
+from tier_global.coordinator.mailbox import RequestOutcome
 from tier_global.logs import SanitizingFormatter
 from tier_global.rounds.exchange import IdentifyReply, RefusalReply, Reply, TrainReply
 
@@ -55,9 +55,9 @@ def test_reply_of_the_wrong_type_is_logged_by_type_only(
     )
     collect = SimMailbox.collect
 
-    def collect_wrong_reply_type(mailbox: SimMailbox) -> list[Delivery]:
+    def collect_wrong_reply_type(mailbox: SimMailbox) -> list[RequestOutcome]:
         return [
-            Delivery(delivery.message_id, reply)
+            RequestOutcome(delivery.message_id, reply)
             if isinstance(delivery.reply, IdentifyReply) and delivery.reply.node == opening.node
             else delivery
             for delivery in collect(mailbox)

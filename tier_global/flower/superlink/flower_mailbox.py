@@ -14,7 +14,7 @@ from flwr.serverapp import Grid
 
 from collegium.common.system.clock import Clock
 from contracts.sanitize import sanitize_excerpt
-from tier_global.coordinator.mailbox import Delivery
+from tier_global.coordinator.mailbox import RequestOutcome
 from tier_global.errors import MalformedMessageError
 from tier_global.flower.patches.reply_fetcher import ReplySource
 from tier_global.flower.wire import decode_reply, encode
@@ -63,7 +63,7 @@ class FlowerMailbox:
         """Send a request to the SuperNode with ID ``to``; return the message ID, or None on failure."""
         return self._send(request, to, is_probe=False)
 
-    def collect(self) -> list[Delivery]:
+    def collect(self) -> list[RequestOutcome]:
         """Return the outcome of each request that was replied to, failed or got lost since the last call.
 
         Does not wait for nodes. A request counts as lost once its node has replied to a later one, so nodes
@@ -72,7 +72,8 @@ class FlowerMailbox:
         replies = self._replies.collect(self._pending.keys())
         deliveries = {message_id: _to_delivery(message_id, reply) for message_id, reply in replies.items()}
         deliveries |= {
-            message_id: Delivery(message_id, None, _LOST) for message_id in self._find_lost(replies.keys())
+            message_id: RequestOutcome(message_id, None, _LOST)
+            for message_id in self._find_lost(replies.keys())
         }
         ended = [(self._pending.pop(message_id), delivery) for message_id, delivery in deliveries.items()]
         self._probe_silent_nodes()
@@ -111,13 +112,13 @@ class FlowerMailbox:
         return message_id
 
 
-def _to_delivery(message_id: str, reply: Message | MalformedMessageError) -> Delivery:
+def _to_delivery(message_id: str, reply: Message | MalformedMessageError) -> RequestOutcome:
     if isinstance(reply, MalformedMessageError):
-        return Delivery(message_id, None, str(reply))
+        return RequestOutcome(message_id, None, str(reply))
     if reply.has_error():
         reason = sanitize_excerpt(reply.error.reason or "")
-        return Delivery(message_id, None, f"Flower error {reply.error.code}: {reason}")
+        return RequestOutcome(message_id, None, f"Flower error {reply.error.code}: {reason}")
     try:
-        return Delivery(message_id, decode_reply(reply.content))
+        return RequestOutcome(message_id, decode_reply(reply.content))
     except MalformedMessageError as error:
-        return Delivery(message_id, None, str(error))
+        return RequestOutcome(message_id, None, str(error))

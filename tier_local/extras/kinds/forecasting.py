@@ -39,14 +39,14 @@ _Array = NDArray[np.float64]
 _WINDOW_BINS = Bins([10, 100, 1000, 10_000])
 
 
-class Window(SpecModel):
+class ForecastWindow(SpecModel):
     """The number of readings that the model sees, and how many steps after the last one it predicts."""
 
     context_length: Annotated[int, Field(ge=1, le=1024)] = 8
     horizon: Annotated[int, Field(ge=1, le=1024)] = 1
 
 
-class ForecastingOptions(Window):
+class ForecastingOptions(ForecastWindow):
     """Adds the hidden layers, the error that costs half a nat, and the scale of each series."""
 
     step_minutes: Annotated[float, Field(gt=0)] | None = None
@@ -100,7 +100,8 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         The series' standard deviation is several times larger, and would hide a poisoner in the tolerance.
         """
         window = parse_options(
-            Window, {name: data.options[name] for name in data.options.keys() & Window.model_fields}
+            ForecastWindow,
+            {name: data.options[name] for name in data.options.keys() & ForecastWindow.model_fields},
         )
         series = []
         for row in rows:
@@ -205,7 +206,7 @@ def _parse_series(fields: Fields, data: ModuleData) -> _Array:
     return np.array(series).T
 
 
-def _cut_windows(fields: Fields, data: ModuleData, window: Window) -> tuple[_Array, _Array]:
+def _cut_windows(fields: Fields, data: ModuleData, window: ForecastWindow) -> tuple[_Array, _Array]:
     values_TC, span = _parse_series(fields, data), window.context_length + window.horizon
     if len(values_TC) < span:
         raise InvalidRecordError(data.target, f"fewer than {span} readings")

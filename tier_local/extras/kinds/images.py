@@ -32,7 +32,7 @@ from tier_local.extras.kinds.pretrained import (
 )
 from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.learning.data.image_scale import apply_scale, parse_scale
-from tier_local.learning.data.pixels import Pixels, PixelScale, Window
+from tier_local.learning.data.pixels import IntensityWindow, Pixels, PixelScale
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.export_check import ExportMismatchError
@@ -194,7 +194,7 @@ class ImageClassification(Classifier[ImageOptions]):
         """Return the modality, and the code that applies the window."""
         scale = self._scale
         text = f"The model is for images of the modality {scale.modality}. " if scale.modality else ""
-        if isinstance(scale.window, Window):
+        if isinstance(scale.window, IntensityWindow):
             text += f"Before resizing, apply the window of {scale.window} {scale.unit or ''}".strip()
             window = f"{scale.window.center}, {scale.window.width}"
         elif scale.window:

@@ -29,7 +29,7 @@ from contracts.digests import Digest
 from contracts.task import TaskSpec
 from tier_local.exchange.messages import JOB_KIND_LABELS
 from tier_local.hospital.datasets import Registration, Waiver
-from tier_local.hospital.hospital import DatasetSummary, Hospital, Withdrawal
+from tier_local.hospital.hospital import DatasetSummary, Hospital, WithdrawalReport
 from tier_local.hospital.operations.inputs import MappingText, OptionalTask, SpecFile, TaskDigest, choose_task
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.data.records import InvalidRecordError, Record, parse_record, read_records_by_line
@@ -230,7 +230,7 @@ def _parse_json_record(value: object) -> Record:
         raise ValueError(str(error)) from None
 
 
-def _describe_withdrawal(withdrawal: Withdrawal) -> Iterator[str]:
+def _describe_withdrawal(withdrawal: WithdrawalReport) -> Iterator[str]:
     outcome = (
         "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
     )
@@ -297,7 +297,7 @@ def withdraw_records(
     dry_run: Annotated[
         StrictBool, Field(examples=[True]), InBody("Only list the rounds that used them.")
     ] = False,
-) -> Withdrawal:
+) -> WithdrawalReport:
     """Exclude records from all future training and voting, and list the rounds that used them.
 
     This cannot be undone.

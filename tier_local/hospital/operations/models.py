@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, Field
 
 from collegium.common.machine.api.tokens import Scope
-from collegium.common.machine.errors import NotFoundError
+from collegium.common.machine.errors import UnknownItemError
 from collegium.common.machine.operations.declaration import (
     Caller,
     Deferred,
@@ -258,5 +258,5 @@ def export_model(
 def download_export(hospital: Hospital, digest: TaskDigest) -> Path:
     """Download the latest export. The model can reveal records: keep it in the hospital."""
     if not (file := hospital.find_results(digest) / EXPORT_FILE).exists():
-        raise NotFoundError(f"export a model first: POST /v1/tasks/{digest}/export")
+        raise UnknownItemError(f"export a model first: POST /v1/tasks/{digest}/export")
     return file

@@ -19,7 +19,7 @@ from pydicom.pixels.processing import apply_color_lut, apply_modality_lut
 from pydicom.pixels.utils import pixel_array
 
 from tier_local.learning.data.image_files import MAX_FILE_BYTES
-from tier_local.learning.data.pixels import MAX_PIXELS, Modality, Pixels, PixelScale, Window
+from tier_local.learning.data.pixels import MAX_PIXELS, IntensityWindow, Modality, Pixels, PixelScale
 from tier_local.learning.data.records import InvalidRecordError
 
 _PLACEHOLDER_ID = re.compile(r"anon(ymous|ymi[sz]ed)?|unknown|none|removed", re.IGNORECASE)
@@ -138,7 +138,7 @@ def _read_grey(dataset: Dataset, stored: NDArray[Any], modality: Modality | None
         return Pixels(values, PixelScale(modality=modality, unit="HU", window=window))
     if is_inverted:
         values = low + high - values
-        window = window and Window(center=low + high - window.center, width=window.width)
+        window = window and IntensityWindow(center=low + high - window.center, width=window.width)
     return Pixels(values, PixelScale(modality=modality, window=window))
 
 
@@ -151,16 +151,16 @@ def _find_group(dataset: Dataset, name: str) -> Dataset:
     return next((item for group in groups for item in group.get(name, ())), dataset)
 
 
-def _read_window(dataset: Dataset) -> Window | None:
+def _read_window(dataset: Dataset) -> IntensityWindow | None:
     """Return the first of a file's windows, if it has a valid one."""
     with suppress(IndexError, TypeError, ValueError):
         center, width = (
             float(np.ravel(dataset.get(name, ()))[0]) for name in ("WindowCenter", "WindowWidth")
         )
-        return Window(center=center, width=width)
+        return IntensityWindow(center=center, width=width)
     return None
 
 
 def _to_bytes(values: NDArray[Any], bits: int) -> NDArray[np.uint8]:
     white = (1 << bits) - 1
-    return Window(center=white / 2, width=white).apply(values.astype(np.float32))
+    return IntensityWindow(center=white / 2, width=white).apply(values.astype(np.float32))

@@ -18,7 +18,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.dictionary import CellReader, Finding
 from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.learning.data.mapping import ColumnMapping
-from tier_local.learning.data.pixels import Pixels, PixelScale, Window
+from tier_local.learning.data.pixels import IntensityWindow, Pixels, PixelScale
 from tier_local.learning.data.records import InvalidRecordError, sample_evenly
 
 IMAGE_KINDS = ("image-classification", "script-images")
@@ -48,7 +48,9 @@ def apply_scale(column: str, pixels: Pixels, task: PixelScale) -> NDArray[np.uin
         raise InvalidRecordError(column, f"its pixels {explain_finding(finding, task)}")
     window = pixels.scale.window if task.window == "header" else task.window
     return (
-        window.apply(pixels.values) if pixels.needs_window and isinstance(window, Window) else pixels.values
+        window.apply(pixels.values)
+        if pixels.needs_window and isinstance(window, IntensityWindow)
+        else pixels.values
     )
 
 
@@ -59,10 +61,10 @@ def _compare(pixels: Pixels, task: PixelScale) -> Finding | None:
     if not pixels.needs_window:
         if own.window:
             return None if (own.window, own.unit) == (task.window, task.unit) else Finding.OTHER_WINDOW
-        return Finding.EIGHT_BITS if isinstance(task.window, Window) else None
-    if isinstance(task.window, Window):
+        return Finding.EIGHT_BITS if isinstance(task.window, IntensityWindow) else None
+    if isinstance(task.window, IntensityWindow):
         return None if own.unit == task.unit else Finding.OTHER_UNIT
-    return None if task.window and isinstance(own.window, Window) else Finding.NO_WINDOW
+    return None if task.window and isinstance(own.window, IntensityWindow) else Finding.NO_WINDOW
 
 
 def explain_finding(finding: Finding, task: PixelScale) -> str:
@@ -73,7 +75,7 @@ def explain_finding(finding: Finding, task: PixelScale) -> str:
             return f"are of another modality than {task.modality}; leave these images out"
         case Finding.OTHER_WINDOW:
             return "were stored for a task with another window; register the original files for this task"
-        case Finding.EIGHT_BITS if isinstance(task.window, Window):
+        case Finding.EIGHT_BITS if isinstance(task.window, IntensityWindow):
             return (
                 f"have 8 bits or colour, but {window} needs the original values; export those or, if they "
                 f"show exactly that window, give factor = {task.window.width / 255:.6g} and "
@@ -110,7 +112,7 @@ class ImageReader(CellReader):
         if unfit := keys - {"name", "confirmed", *_CONVERSION_KEYS}:
             key = ColumnMapping.model_fields[min(unfit)].alias or min(unfit)
             yield f"{self.name!r} holds images, so it takes no {key}"
-        if keys & _CONVERSION_KEYS and not isinstance(self.scale.window, Window):
+        if keys & _CONVERSION_KEYS and not isinstance(self.scale.window, IntensityWindow):
             yield f"the task has no fixed window, so {self.name!r} takes no unit, factor or offset"
 
     def convert(self, cell: Any, observe: Callable[[Any, Finding | None], None] = lambda *_: None) -> Any:
@@ -185,9 +187,11 @@ def _find_shared(values: Sequence[Any]) -> Any:
     return next((value for value, count in Counter(values).most_common(1) if count >= MIN_PATIENTS), None)
 
 
-def _propose_window(images: Sequence[Pixels], doubt: Callable[[str], None]) -> Window:
+def _propose_window(images: Sequence[Pixels], doubt: Callable[[str], None]) -> IntensityWindow:
     windows = [each.scale.window for each in images]
-    if isinstance(window := _find_shared(windows), Window) and 2 * windows.count(window) > len(windows):
+    if isinstance(window := _find_shared(windows), IntensityWindow) and 2 * windows.count(window) > len(
+        windows
+    ):
         source = "is that of most files"
     else:
         lows, highs = np.array([each.values for each in images]).T.tolist()
@@ -195,7 +199,7 @@ def _propose_window(images: Sequence[Pixels], doubt: Callable[[str], None]) -> W
         # Rounded outwards to the first digit of half the width, because each end is one patient's value.
         step = 10.0 ** math.floor(math.log10(((high - low) or abs(high) or 1) / 2))
         first, last = math.floor(low / step), math.ceil(high / step) + 1
-        window = Window(
+        window = IntensityWindow(
             center=round((first + last) * step / 2, 12), width=float(f"{(last - first) * step:g}")
         )
         source = "is guessed from the range of the values"

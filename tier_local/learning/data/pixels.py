@@ -31,7 +31,7 @@ Modality = Literal[
 """DICOM's codes for kinds of images. It is a fixed list, so that no free text of a file is kept."""
 
 
-class Window(SpecModel):
+class IntensityWindow(SpecModel):
     """The range of values that is shown from black to white."""
 
     center: float
@@ -62,7 +62,7 @@ class PixelScale(SpecModel):
 
     modality: Modality | None = None
     unit: Literal["HU"] | None = None
-    window: Window | Literal["header"] | None = None
+    window: IntensityWindow | Literal["header"] | None = None
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,14 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Record, sample_evenly
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.intervals import PatientBootstrap
-from tier_local.learning.evaluation.results import BASE, LOSS, Evaluation, MetricResult, Sample, StratumCount
+from tier_local.learning.evaluation.results import (
+    BASE,
+    LOSS,
+    CompletionSample,
+    Evaluation,
+    MetricResult,
+    StratumCount,
+)
 from tier_local.learning.kinds.base import AnyKind, Inference
 from tier_local.learning.training.label_offsets import with_offsets
 from tier_local.learning.training.saved_adapter import SavedAdapter
@@ -137,7 +144,7 @@ class Evaluator:
                 if each.inference.predicted_labels is not None
             },
             samples=tuple(
-                Sample(
+                CompletionSample(
                     prompt=text.prompt,
                     reference=text.reference,
                     completions={name: each.inference.texts[row].completion for name, each in scores.items()},

@@ -74,7 +74,7 @@ class MetricResult(Interval):
     difference: Interval | None
 
 
-class Sample(_Result):
+class CompletionSample(_Result):
     """A prompt, its reference completion, and each model's completion."""
 
     prompt: str
@@ -124,7 +124,7 @@ class Evaluation(_Result):
     reference: str
     models: dict[str, dict[str, MetricResult]]
     strata: dict[str, tuple[StratumCount, ...]]
-    samples: tuple[Sample, ...]
+    samples: tuple[CompletionSample, ...]
     adapter_digests: dict[str, Digest] = {}
     relaxed_rules: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()

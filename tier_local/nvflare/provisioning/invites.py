@@ -27,7 +27,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_valida
 
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError, bad_input
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.files import atomic_write, staging_folder, sync_folder
 from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import describe_validation_error
@@ -287,7 +287,7 @@ def request_certificate(
     """
     if invite.expires <= datetime.now(UTC):
         message = f"the invite expired at {invite.expires:%F %R} UTC: ask the network for another"
-        raise ConflictError(message, "invite_expired")
+        raise MachineStateError(message, "invite_expired")
     greeting = ClientGreeting(purpose="invite", request=invite.sign(request))
     deadline_s, shown = time.monotonic() + CERTIFICATE_TIMEOUT_S, None
     with staging_folder(kit_folder / "invite") as folder:
@@ -317,14 +317,14 @@ def request_certificate(
 
 def _translate_refusal(invite: HospitalInvite, error: ConnectionFailedError) -> CommandError:
     if error.code == "key_replaced":
-        return ConflictError(
+        return MachineStateError(
             "the invite was used for another key. Unless that was you, it was stolen: have the network run "
             f"`collegium node hospital --remove {invite.name}` at once. Then ask for another invite",
             "invite_used",
         )
     if error.code == "not_a_member":
         message = "the network has revoked or replaced the invite, or refused the request: ask for another"
-        return ConflictError(message, "invite_unknown")
+        return MachineStateError(message, "invite_unknown")
     return CommandError(str(error), code=error.code)
 
 

@@ -21,7 +21,7 @@ from typing import BinaryIO
 
 from cryptography.x509 import NameOID
 
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system import forking
 from collegium.common.system.checks import check_loopback_sandbox
 from collegium.common.system.files import try_instance_lock, try_lock
@@ -176,9 +176,9 @@ def get_running_pid(kit: Kit) -> int | None:
 
 
 def upgrade_kit(folder: Path) -> None:
-    """Write this version's NVFlare settings into a kit. Raises `ConflictError` if the kit is in use."""
+    """Write this version's NVFlare settings into a kit. Raises `MachineStateError` if the kit is in use."""
     if get_running_pid(kit := Kit.load(folder)) is not None:
-        raise ConflictError(f"the {kit.role} is running: stop it first", "running")
+        raise MachineStateError(f"the {kit.role} is running: stop it first", "running")
     kit.write_local_config()
 
 

@@ -28,7 +28,7 @@ from tier_local.common.errors import (
 )
 from tier_local.common.files import mmap_chunks
 from tier_local.common.network import Network, Roster
-from tier_local.common.report import PROGRESS_FILE, Progress, Stage
+from tier_local.common.report import PROGRESS_FILE, JobStage, Progress
 from tier_local.nvflare.admin_session import CONNECT_SECONDS, admin_session
 from tier_local.nvflare.provisioning.job_folder import write_job_folder
 from tier_local.nvflare.provisioning.kit import Kit
@@ -257,7 +257,7 @@ class _RemoteJob:
                 self.session.abort_job(found["job_id"])
 
     def _write_progress(self, status: JobStatus) -> None:
-        at_work = Stage.TRAINING if self.job.kind == "train" else Stage.EVALUATING
-        stage = Stage.STARTING if status.state == "starting" else at_work
+        at_work = JobStage.TRAINING if self.job.kind == "train" else JobStage.EVALUATING
+        stage = JobStage.STARTING if status.state == "starting" else at_work
         progress = Progress(stage=stage, done=status.done, total=status.total, unit="replies")
         progress.write(self.out / PROGRESS_FILE)

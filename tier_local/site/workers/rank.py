@@ -1,7 +1,7 @@
 """The worker processes of one machine, which `agent` starts inside their sandbox.
 
-Each connects to the site, executes its calls on a `Worker`, and exits when the connection closes. A worker
-holds tokenized records in memory only, and sends results to no one but the site and the other ranks.
+Each connects to the site, executes its calls on a `RankWorker`, and exits when the connection closes. A
+worker holds tokenized records in memory only, and sends results to no one but the site and the other ranks.
 """
 
 import multiprocessing.connection
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from tier_local.learning.training.learner import Learner
 
 
-class Worker:
+class RankWorker:
     """One rank of a site's workers. The site calls `start`, `join` and `load`, then the other methods.
 
     Args:
@@ -244,7 +244,7 @@ def _serve(plan: WorkerPlan, ticket: Ticket, machine: str, local_rank: int) -> N
     site.settimeout(None)
     threading.Thread(target=_exit_on_hangup, args=(site,), daemon=True).start()
     wire.send(site, [socket.gethostname(), machine, local_rank])
-    worker, has_examples = Worker(plan, site, machine, local_rank), False
+    worker, has_examples = RankWorker(plan, site, machine, local_rank), False
     while True:
         try:
             method, arguments = wire.receive(site)

@@ -24,7 +24,7 @@ from collegium.common.cli.output import CommandError
 from collegium.common.machine.api.jobs import JobRunner
 from collegium.common.machine.api.notifications import NotifySettings
 from collegium.common.machine.api.routing import MAX_JOB_WAIT_S, AccessControl, create_router, wait_for_job
-from collegium.common.machine.api.store import ApiStore, AuditCheck, AuditEvent, Job
+from collegium.common.machine.api.store import ApiJob, ApiStore, AuditCheck, AuditEvent
 from collegium.common.machine.api.tokens import Scope
 from collegium.common.machine.errors import translate_errors
 from collegium.common.notifications.metrics import WaitCollector
@@ -230,7 +230,7 @@ def check_audit_log(request: Request) -> AuditCheck:
 
 
 @operate.get("/v1/jobs")
-def list_jobs(request: Request, paging: PagingDep) -> ListPage[Job]:
+def list_jobs(request: Request, paging: PagingDep) -> ListPage[ApiJob]:
     """List the jobs, oldest first."""
     return paging.by_position(_get_store(request).list_jobs())
 
@@ -242,7 +242,7 @@ async def get_job(
     wait_s: Annotated[
         int, Query(ge=0, le=MAX_JOB_WAIT_S, description="Wait up to this long for the job to end.")
     ] = 0,
-) -> Job:
+) -> ApiJob:
     """Get a job's progress, result or error."""
     return await wait_for_job(_get_store(request), job_id, wait_s)
 

@@ -9,9 +9,9 @@ from pydantic_core import to_jsonable_python
 
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError
-from collegium.common.machine.api.store import ApiStore, Job, JobError
+from collegium.common.machine.api.store import ApiJob, ApiStore, JobError
 from collegium.common.machine.commands import run_operation
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.isolation import CRASHED, Spawn
 
 ProgressCallback = Callable[[str], None]
@@ -36,26 +36,28 @@ class JobRunner:
         for job in store.list_jobs():
             _fail_if_running(store, job, "interrupted", "the API was restarted; send the request again")
 
-    def start(self, job: Job, work: JobWork, clean_up: Callable[[], None]) -> None:
+    def start(self, job: ApiJob, work: JobWork, clean_up: Callable[[], None]) -> None:
         """Start a job, and call `clean_up` when its process has ended.
 
         Raises:
-            ConflictError: A job of this kind is still running.
+            MachineStateError: A job of this kind is still running.
         """
         with self._lock:
             if (latest := self._latest.get(job.kind)) and self._store.get_job(latest).state == "running":
-                raise ConflictError(f"job {latest} of this kind is still running: wait for it", "job_running")
+                raise MachineStateError(
+                    f"job {latest} of this kind is still running: wait for it", "job_running"
+                )
             self._store.save_job(job)
             self._latest[job.kind] = job.id
         threading.Thread(target=self._supervise, args=(job, work, clean_up), daemon=True).start()
 
-    def _supervise(self, job: Job, work: JobWork, clean_up: Callable[[], None]) -> None:
+    def _supervise(self, job: ApiJob, work: JobWork, clean_up: Callable[[], None]) -> None:
         try:
             try:
                 result = run_operation(partial(_run, self._store, job, work), object, Spawn(job.kind))
             finally:
                 clean_up()
-            self._store.save_job(Job(id=job.id, kind=job.kind, state="succeeded", result=result))
+            self._store.save_job(ApiJob(id=job.id, kind=job.kind, state="succeeded", result=result))
         except CommandError as error:
             _fail_if_running(self._store, job, error.code, str(error), get_http_status(error))
         except Exception:
@@ -63,13 +65,13 @@ class JobRunner:
             raise
 
 
-def _fail_if_running(store: ApiStore, job: Job, code: str, detail: str, status: int = 503) -> None:
+def _fail_if_running(store: ApiStore, job: ApiJob, code: str, detail: str, status: int = 503) -> None:
     if job.state == "running":
         error = JobError(code=code, detail=detail, status=status)
-        store.save_job(Job(id=job.id, kind=job.kind, state="failed", error=error))
+        store.save_job(ApiJob(id=job.id, kind=job.kind, state="failed", error=error))
 
 
-def _run(store: ApiStore, job: Job, work: JobWork) -> object:
+def _run(store: ApiStore, job: ApiJob, work: JobWork) -> object:
     return to_jsonable_python(
         work(lambda message: store.save_job(job.model_copy(update={"progress": message})))
     )

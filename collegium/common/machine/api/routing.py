@@ -14,7 +14,7 @@ from fastapi.security import HTTPBearer
 from collegium.common.access.refusals import RefusalLog, write_repeat_summaries
 from collegium.common.cli.output import CommandError
 from collegium.common.machine.api.jobs import get_http_status
-from collegium.common.machine.api.store import ApiStore, Job, now_unix_s
+from collegium.common.machine.api.store import ApiJob, ApiStore, now_unix_s
 from collegium.common.machine.api.tokens import Scope, Token
 from collegium.common.machine.errors import translate_errors
 from collegium.common.web.audit_context import (
@@ -155,7 +155,7 @@ def _get_address(request: Request) -> str:
     return request.client.host if request.client else "unknown"
 
 
-async def wait_for_job(store: ApiStore, job_id: int, timeout_s: float) -> Job:
+async def wait_for_job(store: ApiStore, job_id: int, timeout_s: float) -> ApiJob:
     """Return a job once it has ended, or as it is after the timeout."""
     deadline_s = time.monotonic() + timeout_s
     while True:

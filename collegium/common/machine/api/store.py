@@ -12,7 +12,7 @@ from collegium.common.access.audit_log import AuditLog, AuditLogRow
 from collegium.common.database.unit_of_work import UnitOfWork, connect_database
 from collegium.common.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
 from collegium.common.machine.api.tokens import MAX_WRITE_TOKEN_DAYS, NewToken, Scope, Token, TokenRequest
-from collegium.common.machine.errors import NotFoundError
+from collegium.common.machine.errors import UnknownItemError
 from collegium.common.notifications.tables import SentNotice
 from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
 from collegium.common.system.files import write_private
@@ -47,7 +47,7 @@ class JobError(BaseModel):
     status: int = 503
 
 
-class Job(BaseModel):
+class ApiJob(BaseModel):
     """A long operation. Its `id` is the number of the audit row that started it."""
 
     id: int
@@ -129,10 +129,10 @@ class ApiStore:
             return [Token.model_validate(row) for row in unit.scalars(select(TokenRow).order_by(TokenRow.id))]
 
     def revoke_token(self, token_id: int) -> None:
-        """Revoke a token and all that derive from it. Raises `NotFoundError` if it does not exist."""
+        """Revoke a token and all that derive from it. Raises `UnknownItemError` if it does not exist."""
         with self.database.write() as unit:
             if (row := unit.get(TokenRow, token_id)) is None:
-                raise NotFoundError(f"there is no token {token_id}")
+                raise UnknownItemError(f"there is no token {token_id}")
             LINEAGE.revoke(unit, row)
 
     def audit(self, context: AuditContext, outcome: AuditOutcome, detail: str | None = None) -> int:
@@ -164,7 +164,7 @@ class ApiStore:
         ]
         return AuditCheck(rows=len(rows), last_hash=rows[-1].hash if rows else None, problems=problems)
 
-    def save_job(self, job: Job) -> None:
+    def save_job(self, job: ApiJob) -> None:
         """Create or update a job. The outcome of a finished job also goes into the audit log."""
         with self.database.write() as unit:
             unit.merge(JobRow(job.id, job.model_dump_json()))
@@ -175,17 +175,17 @@ class ApiStore:
                 )
                 unit[AuditLog].append(AuditEntry(**entry | {"time_unix_s": now_unix_s()}))
 
-    def get_job(self, job_id: int) -> Job:
-        """Return a job. Raises `NotFoundError` if it does not exist."""
+    def get_job(self, job_id: int) -> ApiJob:
+        """Return a job. Raises `UnknownItemError` if it does not exist."""
         with self.database.read() as unit:
             if (row := unit.get(JobRow, job_id)) is None:
-                raise NotFoundError(f"there is no job {job_id}")
-        return Job.model_validate_json(row.job)
+                raise UnknownItemError(f"there is no job {job_id}")
+        return ApiJob.model_validate_json(row.job)
 
-    def list_jobs(self) -> list[Job]:
+    def list_jobs(self) -> list[ApiJob]:
         """Return all jobs, oldest first."""
         with self.database.read() as unit:
-            return list(map(Job.model_validate_json, unit.scalars(select(JobRow.job).order_by(JobRow.id))))
+            return list(map(ApiJob.model_validate_json, unit.scalars(select(JobRow.job).order_by(JobRow.id))))
 
     def _write_first_token(self) -> None:
         token = self.create_token(TokenRequest(name="operator", scope=Scope.POLICY))

@@ -4,8 +4,8 @@ from sqlalchemy import MetaData, Text, inspect
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.access.audit_log import AuditLogRow, RefusalCount
-from collegium.common.access.credentials import TOKEN_KIND, ApiToken, Lineage
-from collegium.common.database.base import Base, DigestText, Record, RowNumber
+from collegium.common.access.credentials import TOKEN_KIND, ApiToken, CredentialTree
+from collegium.common.database.base import Base, DataclassTable, DigestText, RowNumber
 from collegium.common.database.unit_of_work import UnitOfWork
 from collegium.common.notifications.tables import SentNotice
 from contracts.audit.log import AuditEntry
@@ -24,7 +24,7 @@ class TokenRow(ApiToken):
     scope: Mapped[str]
 
 
-class DetailRow(Record):
+class DetailRow(DataclassTable):
     """The text that an audit row's `body_digest` stands for."""
 
     metadata = _TABLES
@@ -42,7 +42,7 @@ class DetailRow(Record):
         return entry.model_copy(update={"body_digest": row.digest})
 
 
-class JobRow(Record):
+class JobRow(DataclassTable):
     """A `Job`, as JSON."""
 
     metadata = _TABLES
@@ -52,7 +52,7 @@ class JobRow(Record):
     job: Mapped[str] = mapped_column(Text)
 
 
-LINEAGE = Lineage({TokenRow: TOKEN_KIND}, lambda: _TABLES)
+LINEAGE = CredentialTree({TokenRow: TOKEN_KIND}, lambda: _TABLES)
 
 
 def create_tables(unit: UnitOfWork) -> None:

@@ -23,7 +23,7 @@ from fastapi.responses import FileResponse
 from pydantic import ConfigDict, Field, create_model
 
 from collegium.common.machine.api.routing import MAX_JOB_WAIT_S, create_router, wait_for_job
-from collegium.common.machine.api.store import ApiStore, Job
+from collegium.common.machine.api.store import ApiJob, ApiStore
 from collegium.common.machine.operations.declaration import (
     Caller,
     Deferred,
@@ -85,9 +85,9 @@ class _RestCaller(Caller):
         context: AuditContext = self.request.state.audit_context
         return replace(context, action=partial(replace, context.action(), operation=action))
 
-    def finish(self, work: Deferred[Any], row: int | None) -> Job:
+    def finish(self, work: Deferred[Any], row: int | None) -> ApiJob:
         assert row is not None, "a job's ID is the number of its audit row"
-        job, self.awaits_job = Job(id=row, kind=self.operation.name), work.is_awaited
+        job, self.awaits_job = ApiJob(id=row, kind=self.operation.name), work.is_awaited
         uploads = self.uploads.pop_all()
         try:
             self.request.app.state.jobs.start(job, work.run, uploads.close)
@@ -190,7 +190,7 @@ class _OperationRoute:
 
     def _declare_response(self) -> dict[str, Any]:
         if self._operation.is_deferred:
-            return {"response_model": Job, "status_code": HTTPStatus.ACCEPTED}
+            return {"response_model": ApiJob, "status_code": HTTPStatus.ACCEPTED}
         if (result := self._operation.result_type) is None:
             return {"status_code": HTTPStatus.NO_CONTENT}
         if result in (Path, bytes):
@@ -219,7 +219,7 @@ class _OperationRoute:
 
         limiter = _EMERGENCY_THREADS if operation.is_emergency else None
         result = await anyio.to_thread.run_sync(perform, limiter=limiter)
-        if isinstance(result, Job):
+        if isinstance(result, ApiJob):
             response.headers["Location"] = f"/v1/jobs/{result.id}"
             if (
                 caller.awaits_job

@@ -17,7 +17,7 @@ from collegium.common.chain.errors import ChainError
 from collegium.verify.artifact_source import (
     MAPPED_FROM_BYTES,
     ArtifactSource,
-    FolderSource,
+    FolderArtifactSource,
     HttpSource,
     open_source,
 )
@@ -106,11 +106,11 @@ def test_large_file_is_memory_mapped_read_only(tmp_path: Path) -> None:
     digest = sha256_digest(data)
     (tmp_path / digest[2:4]).mkdir()
     (tmp_path / digest[2:4] / digest[2:]).write_bytes(data)
-    found = FolderSource(tmp_path).read(digest, max_bytes=len(data))
+    found = FolderArtifactSource(tmp_path).read(digest, max_bytes=len(data))
     assert isinstance(found, memoryview)
     assert found.readonly
     assert sha256_digest(found) == digest
-    assert FolderSource(tmp_path).read(digest, max_bytes=7) == data[:8]
+    assert FolderArtifactSource(tmp_path).read(digest, max_bytes=7) == data[:8]
 
 
 def test_rejection_and_unreachable_url_are_errors_not_missing_artifacts() -> None:
@@ -212,12 +212,12 @@ def test_an_empty_artifact_is_read(tmp_path: Path) -> None:
     path = tmp_path / DIGEST[2:4] / DIGEST[2:]
     path.parent.mkdir()
     path.touch()
-    assert FolderSource(tmp_path).read(DIGEST, max_bytes=10) == b""
+    assert FolderArtifactSource(tmp_path).read(DIGEST, max_bytes=10) == b""
 
 
 def test_a_folder_must_exist_and_its_files_be_readable(tmp_path: Path) -> None:
     with pytest.raises(ArtifactSourceError, match="not a folder"):
-        FolderSource(tmp_path / "nothing")
+        FolderArtifactSource(tmp_path / "nothing")
     (tmp_path / DIGEST[2:4] / DIGEST[2:]).mkdir(parents=True)
     with pytest.raises(ArtifactSourceError, match="cannot be read"):
-        FolderSource(tmp_path).read(DIGEST, max_bytes=100)
+        FolderArtifactSource(tmp_path).read(DIGEST, max_bytes=100)

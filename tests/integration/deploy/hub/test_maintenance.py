@@ -18,7 +18,7 @@ from deploy.hub import expiry_checks
 from deploy.hub import maintenance as service
 from deploy.hub.certificates import ensure_ca
 from deploy.hub.maintenance import Maintenance
-from deploy.hub.superlink_client import Registration, SuperLinkNodes
+from deploy.hub.superlink_client import RegisteredKey, SuperLinkNodes
 from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
@@ -48,7 +48,7 @@ class MaintenanceRig:
     def nodes(self, _home: Path) -> SuperLinkNodes:
         if self.online is None:
             raise FlowerError("the SuperLink is down")
-        keys = {key: Registration(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
+        keys = {key: RegisteredKey(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
         return SuperLinkNodes(keys=keys, online=self.online)
 
     def request_int(self, _method: str, *_: object) -> int:

@@ -242,10 +242,10 @@ def test_running_node_reports_the_progress_of_its_job(
         file = folder / out / inner_report.PROGRESS_FILE
         file.parent.mkdir(exist_ok=True)
         for inner_stage, done, total, expected in (
-            (inner_report.Stage.LOADING, 3, 9, ("starting", None)),
-            (inner_report.Stage.TRAINING, 0, 1, ("running", None)),
-            (inner_report.Stage.TRAINING, 9, 8, ("pending", None)),
-            (inner_report.Stage.EVALUATING, 3, 8, ("running", 37)),
+            (inner_report.JobStage.LOADING, 3, 9, ("starting", None)),
+            (inner_report.JobStage.TRAINING, 0, 1, ("running", None)),
+            (inner_report.JobStage.TRAINING, 9, 8, ("pending", None)),
+            (inner_report.JobStage.EVALUATING, 3, 8, ("running", 37)),
         ):
             inner_report.Progress(stage=inner_stage, done=done, total=total, unit="steps").write(file)
             assert poll() == expected

@@ -22,7 +22,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.rounds.tables import AbsenceNote
 from orchestrator.tasks.tables import TaskReport
-from orchestrator.worker.waits import OVERDUE_S, Readiness, WaitTracker
+from orchestrator.worker.waits import OVERDUE_S, RoundPrerequisites, WaitTracker
 from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
@@ -147,7 +147,7 @@ def test_a_round_waits_for_those_who_work_and_says_why_the_others_do_not(
         {"party": "network", "name": "another", "cause": "too_few_hospitals", "since_unix_s": 1},
     ]
     hub.report(AARE, "ready", {"East": "ready", "West": "ready not_connected"}, waits=waits)
-    scenario.readiness = Readiness(online=(AARE, DOUBS))
+    scenario.readiness = RoundPrerequisites(online=(AARE, DOUBS))
     with scenario.database.write() as unit:
         unit.add(AbsenceNote(TASK, 1, Phase.TRAINING, DOUBS, "inner_failed", scenario.time_unix_s))
         unit.add(FlowerRunRecord(TASK, 1, scenario.time_unix_s, status="lost"))

@@ -11,12 +11,12 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.outbox.tables import IntentRow
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.governance.members.tables import Contact
-from orchestrator.reports.consortium import Consortium
+from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.notices import list_notices
 from orchestrator.rounds.absences import load_absences
 from orchestrator.tasks.lifecycle import store_reports
 from orchestrator.worker.absentees import GRACE_S, MAX_REPORT_AGE_S, RECOVERY_S, AbsenteeTracker
-from orchestrator.worker.waits import Readiness
+from orchestrator.worker.waits import RoundPrerequisites
 from tests.support.dashboard_scenario import NAMES, PROPOSERS, TASK, Scenario
 from tests.support.dashboard_showcase import build_task_report
 
@@ -71,7 +71,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
 
 def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
     hub.start()
-    hub.readiness = Readiness(online=OTHERS)
+    hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait(GRACE_S) == []
     assert hub.wait() == [Phase.TRAINING]
     hub.open(1, OTHER_PROPOSERS)
@@ -86,7 +86,7 @@ def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
         state = unit[ProjectionRepository].round(TASK, 1)
         assert state is not None
         shown = {each.phase: each.cause for each in load_absences(unit, state) if each.node == ABSENT}
-        (notice,) = list_notices(Consortium(unit, hub), "https://hub.example.org", 300)
+        (notice,) = list_notices(ConsortiumView(unit, hub), "https://hub.example.org", 300)
     assert NAMES[ABSENT] in notice.text
     assert shown == dict.fromkeys(("training", "committing", "attesting"), "not_connected")
 
@@ -119,34 +119,38 @@ def test_short_outages_and_a_failed_job_are_waited_for(hub: Hub) -> None:
     hub.start()
     hub.report(east="ready failed")
     for online in (OTHERS, NAMES, OTHERS, NAMES):
-        hub.readiness = Readiness(online=online)
+        hub.readiness = RoundPrerequisites(online=online)
         assert hub.wait(GRACE_S) == []
 
 
 def test_a_round_waits_if_too_few_would_remain(hub: Hub) -> None:
     hub.start(min_seats=4)
-    hub.readiness = Readiness(online=OTHERS)
+    hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait() == []
 
 
-@pytest.mark.parametrize("outage", [None, Readiness(has_coordinator=False), Readiness(online=())])
-def test_nodes_get_time_to_reconnect_after_the_hubs_own_outage(hub: Hub, outage: Readiness | None) -> None:
+@pytest.mark.parametrize(
+    "outage", [None, RoundPrerequisites(has_coordinator=False), RoundPrerequisites(online=())]
+)
+def test_nodes_get_time_to_reconnect_after_the_hubs_own_outage(
+    hub: Hub, outage: RoundPrerequisites | None
+) -> None:
     hub.start()
     if outage is None:
         hub.time_unix_s += RECOVERY_S
     else:
         hub.readiness = outage
         hub.wait()
-    hub.readiness = Readiness(online=OTHERS)
+    hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait(RECOVERY_S) == []
     assert hub.wait() == [Phase.TRAINING]
 
 
 def test_the_hubs_own_outage_excludes_nobody_although_heartbeats_expire_in_turn(hub: Hub) -> None:
     hub.start()
-    hub.readiness = Readiness(online=OTHERS)
+    hub.readiness = RoundPrerequisites(online=OTHERS)
     hub.wait(MAX_HEARTBEAT_INTERVAL_S)
-    hub.readiness = Readiness(online=())
+    hub.readiness = RoundPrerequisites(online=())
     assert hub.wait() == []
 
 
@@ -156,7 +160,7 @@ def test_a_deciding_vote_is_waited_for(hub: Hub, objection: int, ended: list[Pha
     hub.open(1, OTHER_PROPOSERS)
     hub.commit(1)
     hub.reveal(1, dict.fromkeys(OTHERS, (1, 1)) | {OTHERS[0]: (objection, objection)})
-    hub.readiness = Readiness(online=OTHERS)
+    hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait() == ended
 
 
@@ -170,5 +174,5 @@ def test_the_next_round_waits_if_the_others_could_not_decide(
     hub.reveal(1, dict.fromkeys(OTHERS, (1, 1)))
     hub.close(1, outcome)
     hub.train_without_one(2)
-    hub.readiness = Readiness(online=OTHERS)
+    hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait() == ended

@@ -17,7 +17,7 @@ from tier_local.common.rules import Rule
 from tier_local.exchange.messages import InnerRound, Train
 from tier_local.privacy.keys import Identity, SessionKey
 from tier_local.runners.in_process import _LocalSites
-from tier_local.server.participants import Delivery
+from tier_local.server.participants import OutgoingRequest
 from tier_local.site.policy.egress import TrainingEvent, read_rows
 from tier_local.site.policy.schema import read_policy
 
@@ -35,7 +35,9 @@ def create(
     return network
 
 
-def intercept(monkeypatch: pytest.MonkeyPatch, change: Callable[[Delivery], Delivery | None]) -> None:
+def intercept(
+    monkeypatch: pytest.MonkeyPatch, change: Callable[[OutgoingRequest], OutgoingRequest | None]
+) -> None:
     """Let a malicious server see or change what it relays to an aggregator."""
     send = _LocalSites._send
     monkeypatch.setattr(
@@ -114,7 +116,7 @@ def test_the_aggregator_refuses_what_a_malicious_server_relays(
 ) -> None:
     network, seen = create(tmp_path, "swarm", inner_rounds=4), []
 
-    def tamper(request: Delivery) -> Delivery | None:
+    def tamper(request: OutgoingRequest) -> OutgoingRequest | None:
         seen.append(request)
         if len(seen) < 4:
             return None
@@ -180,7 +182,7 @@ def test_a_site_does_not_train_with_a_forged_key(
         }
         return request.model_copy(update={"keys": keys | forged[attack]})
 
-    def relay(sites: _LocalSites, each: Delivery) -> Any:
+    def relay(sites: _LocalSites, each: OutgoingRequest) -> Any:
         return send(sites, replace(each, request=forge(each.request)) if each.adapters else each)
 
     monkeypatch.setattr(_LocalSites, "_send", relay)

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
 from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
-from collegium.verify.artifact_source import FolderSource
+from collegium.verify.artifact_source import FolderArtifactSource
 from collegium.verify.comparison import Comparison
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate, inner_products
@@ -240,7 +240,9 @@ def test_verifier_recomputes_the_aggregate_from_files(tmp_path: Path) -> None:
     )
     adapters = {f"0x{seed:040x}": lora_adapter(seed, PARENT) for seed in range(1, 5)}
     digests = {node: store(tmp_path, manifest.encode(adapter)) for node, adapter in adapters.items()}
-    checks = ArtifactChecks(FolderSource(tmp_path), Comparison(), store(tmp_path, spec.canonical_bytes()))
+    checks = ArtifactChecks(
+        FolderArtifactSource(tmp_path), Comparison(), store(tmp_path, spec.canonical_bytes())
+    )
     found = checks.aggregate_digest(1, initial_adapter, [AcceptedAdapter(*each) for each in digests.items()])
     in_memory = [Contribution(node, digests[node], adapter) for node, adapter in adapters.items()]
     parent = read_parent(spec, initial_adapter, manifest.encode(PARENT))

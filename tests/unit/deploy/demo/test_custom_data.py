@@ -3,18 +3,18 @@
 import json
 from pathlib import Path
 
-from deploy.demo.custom_data import SampledRows, Workload
+from deploy.demo.custom_data import DemoSize, SampledRows
 
 PARAMETERS = 135_000_000
 
 
 def test_workload_shrinks_for_large_models_and_long_records() -> None:
-    small = Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1)
-    large = Workload.for_laptop(10 * PARAMETERS, record_tokens=300, passes_per_record=1)
+    small = DemoSize.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1)
+    large = DemoSize.for_laptop(10 * PARAMETERS, record_tokens=300, passes_per_record=1)
     assert small.steps * small.batch_size > 20 * large.steps * large.batch_size
     assert min(large.steps, large.batch_size, large.heldout_records, large.test_records) >= 1
     assert (
-        Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=10).test_records
+        DemoSize.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=10).test_records
         < small.test_records
     )
 

@@ -8,7 +8,7 @@ from rich.console import Console
 
 from contracts.digests import ZERO_DIGEST
 from deploy.demo.report import DemoReport
-from tier_local.learning.evaluation.results import BASE, Evaluation, MetricResult, Sample
+from tier_local.learning.evaluation.results import BASE, CompletionSample, Evaluation, MetricResult
 
 
 def make_evaluation(model: str, loss_nats: float, accuracy: float | None) -> Evaluation:
@@ -49,7 +49,7 @@ def test_test_set_metrics_are_shown_and_samples_are_not_saved(
     test_set = make_evaluation(BASE, 2.5, accuracies[0])
     test_set.models.update(make_evaluation("round 2", 1.5, accuracies[1]).models)
     relaxed = ("terms.voters = 3 (default: 4)",)
-    sample = Sample(prompt="[/a patient]", reference="a", completions={BASE: "b"})
+    sample = CompletionSample(prompt="[/a patient]", reference="a", completions={BASE: "b"})
     report = DemoReport(
         profile="tiny",
         seed=1,

@@ -20,7 +20,7 @@ from contracts.task.parent import Parent, next_parent, read_parent
 from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, MANIFEST, PHASE_S, SPEC, Sim, SimMailbox
 from tests.support.task_specs import changed
 from tier_global.coordinator.coordinator import REPLY_WAIT_S, WORK_WAIT_S
-from tier_global.coordinator.mailbox import Delivery
+from tier_global.coordinator.mailbox import RequestOutcome
 from tier_global.errors import InnerJobError, InnerJobRefusedError, RoundOverdueError
 from tier_global.flower.superlink.flower_mailbox import _to_delivery
 from tier_global.keys import SigningKey
@@ -545,7 +545,7 @@ def test_malformed_reply_affects_only_its_sender(sim: Sim, monkeypatch: pytest.M
     records = RecordDict({"message": ConfigRecord({"json": "[" * 10_000})})
     collect = type(sim.mailbox).collect
 
-    def collect_from_flower(mailbox: object) -> list[Delivery]:
+    def collect_from_flower(mailbox: object) -> list[RequestOutcome]:
         return [
             _to_delivery(delivery.message_id, FlowerReply(records))  # type: ignore[arg-type]
             if isinstance(delivery.reply, TrainReply) and delivery.reply.proposal.node == bad
@@ -574,12 +574,12 @@ def test_failed_message_is_retried_with_backoff(sim: Sim, monkeypatch: pytest.Mo
     request_times_unix_s: list[float] = []
     collect = type(sim.mailbox).collect
 
-    def failing_collect(mailbox: object) -> list[Delivery]:
+    def failing_collect(mailbox: object) -> list[RequestOutcome]:
         deliveries = []
         for delivery in collect(mailbox):  # type: ignore[arg-type]
             if isinstance(delivery.reply, TrainReply) and delivery.reply.proposal.node == failing:
                 request_times_unix_s.append(sim.clock.now_unix_s())
-                deliveries.append(Delivery(delivery.message_id, None, "the process failed"))
+                deliveries.append(RequestOutcome(delivery.message_id, None, "the process failed"))
             else:
                 deliveries.append(delivery)
         return deliveries

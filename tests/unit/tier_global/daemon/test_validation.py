@@ -10,7 +10,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S
@@ -162,5 +162,5 @@ def test_an_earlier_rounds_model_is_validated_but_not_delivered(
     assert validation.verify_model.call_args.args[-1].rounds_closed == 1
     assert not backend.status.called
     for number in (2, 4):
-        with pytest.raises(ConflictError):
+        with pytest.raises(MachineStateError):
             validation.report_validation(*arguments, round_number=number)

@@ -31,7 +31,7 @@ from tier_local.exchange.messages import (
 from tier_local.nvflare.controller import InnerRoundController
 from tier_local.server.dispatcher import SubmittedJob
 from tier_local.server.outcome import Outcome
-from tier_local.server.participants import Delivery
+from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader
 
 
@@ -63,7 +63,7 @@ class ScriptedController(InnerRoundController):
         )
         spare_sites = len(roster.sites) - roster.min_sites
         precheck = Precheck(job=message.job) if inner_round == 1 else None
-        delivery = Delivery(
+        delivery = OutgoingRequest(
             message, ReplyReader.read_acceptance, roster.sites, spare_sites=spare_sites, precheck=precheck
         )
         return self._collect_replies(JOB, roster, folder, delivery)

@@ -34,7 +34,7 @@ from tier_local.exchange.messages import (
     VoteReply,
 )
 from tier_local.learning.training.scoring import StratumSums
-from tier_local.server.participants import Delivery
+from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader, StoredAdapter
 
 SPEC = make_spec()
@@ -49,7 +49,9 @@ def make_job(kind: JobKind) -> Job:
 def fetched(reply: Reply, transport: TransportDouble, folder: Path, kind: JobKind = "train") -> Any:
     job, read = make_job(kind), ReplyReader.read_update if kind == "train" else ReplyReader.read_vote
     header = JobHeader.from_job(job, Roster(sites=("one",), min_sites=1, reply_deadline_unix_s=1e11))
-    return Delivery(Precheck(job=header), read, ["one"]).receive(ReplyReader(job, transport, folder), reply)
+    return OutgoingRequest(Precheck(job=header), read, ["one"]).receive(
+        ReplyReader(job, transport, folder), reply
+    )
 
 
 def publish(transport: TransportDouble, data: bytes) -> FileReference:

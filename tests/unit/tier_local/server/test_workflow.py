@@ -25,7 +25,7 @@ from tier_local.common.rules import Rule
 from tier_local.exchange.messages import Failure, LossSums, TrainingMetrics, VoteReply
 from tier_local.learning.training.scoring import StratumSums
 from tier_local.server.outcome import Outcome
-from tier_local.server.participants import Delivery
+from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader
 from tier_local.server.workflow import run_workflow
 
@@ -41,9 +41,9 @@ class Sites:
     records: tuple[int, int, int] = (10, 10, 10)
     failures: Mapping[tuple[str, int], InnerRoundError | None] = field(default_factory=dict)
     """By site and inner round. None means no reply."""
-    requests: list[Delivery] = field(default_factory=list)
+    requests: list[OutgoingRequest] = field(default_factory=list)
 
-    def send(self, delivery: Delivery) -> dict[str, Any]:
+    def send(self, delivery: OutgoingRequest) -> dict[str, Any]:
         self.requests.append(delivery)
         start, number = dict(delivery.adapters)[PARENT], delivery.request.inner_round.number
         replies = {}

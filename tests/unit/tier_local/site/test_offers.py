@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from collegium.common.cli.output import CommandError
-from collegium.common.machine.errors import NotFoundError
+from collegium.common.machine.errors import UnknownItemError
 from collegium.common.notifications.notices import list_task_notices
 from contracts.api.lifecycle import MAX_TASKS, Offer, OfferList, Participation, Wait
 from contracts.api.status import SiteHeartbeat
@@ -182,9 +182,9 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
     owed = Wait(party="hospital", name="one", cause="undelivered", since_unix_s=9)
     network.offer(is_over=True, waits=(owed,))
     assert (hospital.list_tasks()[0].waits, list_notices()) == ((owed,), [])
-    with pytest.raises(NotFoundError):
+    with pytest.raises(UnknownItemError):
         hospital.describe_final_model(SPEC)
-    with pytest.raises(NotFoundError):
+    with pytest.raises(UnknownItemError):
         hospital.personalize(SPEC, None, None, None, print)
 
     deliver(2)

@@ -51,8 +51,8 @@ from tier_local.site.policy.egress import (
 )
 from tier_local.site.policy.schema import ResourceLimits, read_policy
 from tier_local.site.records import RecordCache, RecordStore
-from tier_local.site.results import Acceptance, Average, Update, Vote
-from tier_local.site.scope import CLOCK_TOLERANCE_S, Scope
+from tier_local.site.results import Acceptance, Average, SiteVote, Update
+from tier_local.site.scope import CLOCK_TOLERANCE_S, RequestScope
 from tier_local.site.simulated import find_opt_ins
 
 PARENT = make_tensors(1)
@@ -69,9 +69,9 @@ def training_result(seed: int = 2) -> Update:
     return Update(make_tensors(seed), metrics={"records": 24, "first": 1.5, "last": 0.5})
 
 
-def evaluation_result() -> Vote:
+def evaluation_result() -> SiteVote:
     counts = np.array([3, 4])
-    return Vote({"parent": StratumSums(np.array([1.5, np.nan]), counts)})
+    return SiteVote({"parent": StratumSums(np.array([1.5, np.nan]), counts)})
 
 
 def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> Meta:
@@ -430,7 +430,7 @@ def test_a_preliminary_request_gets_no_records(hospital: Hospital, request_type:
 
 def test_records_are_read_only_for_an_admitted_request_and_its_use(hospital: Hospital) -> None:
     hospital.store(["a note"])
-    unadmitted = Scope(hospital.policy.site, build_request(hospital.spec))
+    unadmitted = RequestScope(hospital.policy.site, build_request(hospital.spec))
     for scope in (unadmitted, hospital.admit("evaluate")._scope):
         assert refused_rule(RecordStore(scope).read, None, RecordCache(), None, "train") is Rule.DATASETS
 

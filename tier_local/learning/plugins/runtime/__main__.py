@@ -22,11 +22,11 @@ from tier_local.common.errors import explain_gpu_error, is_out_of_memory
 from tier_local.learning.plugins.context import TrainerError
 from tier_local.learning.plugins.runtime.flock import provide_flock_sdk, serve_flock_model
 from tier_local.learning.plugins.runtime.probe import ProbeSession
-from tier_local.learning.plugins.runtime.session import Session, parse_keywords
+from tier_local.learning.plugins.runtime.session import TrainerSession, parse_keywords
 from tier_local.learning.plugins.runtime.vision import make_torchvision_importable
 
 
-def _run(session: Session, setup: Mapping[str, Any]) -> None:
+def _run(session: TrainerSession, setup: Mapping[str, Any]) -> None:
     """Serve inner rounds. Returns only if a script ends by itself after it has sent a result."""
     context, target = session.receive(), setup["target"]
     _prepare_torch(context.threads, setup["gpu_memory_fraction"] if context.device.type == "cuda" else None)
@@ -43,7 +43,7 @@ def _run(session: Session, setup: Mapping[str, Any]) -> None:
     _run_script(session, target, Path(setup["code_folder"]))
 
 
-def _run_script(session: Session, module: str, code_folder: Path) -> None:
+def _run_script(session: TrainerSession, module: str, code_folder: Path) -> None:
     from tier_local.learning.plugins.runtime.client_api import provide_client_api
 
     provide_client_api(session)
@@ -101,7 +101,7 @@ def _describe(error: BaseException, code_folder: str) -> list[str]:
 def _main(setup: Mapping[str, Any]) -> None:
     # A core dump would write records to a disk.
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    session = ProbeSession(setup) if setup["is_probe"] else Session(setup)
+    session = ProbeSession(setup) if setup["is_probe"] else TrainerSession(setup)
     try:
         if not is_isolated():
             raise TrainerError("a plugin runs only in its sandbox")

@@ -15,13 +15,13 @@ from nvflare.fuel.data_event.data_bus import DataBus
 
 from collegium.common.system.patching import patch
 from tier_local.learning.plugins.context import TrainerError, TrainingContext, find_key_prefix
-from tier_local.learning.plugins.runtime.session import Session, to_array
+from tier_local.learning.plugins.runtime.session import TrainerSession, to_array
 
 
 class _SessionApi(InProcessClientAPI):  # type: ignore[misc] # NVFlare ships no types
     _model: FLModel | None
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: TrainerSession) -> None:
         super().__init__(_build_metadata(session.receive()))
         self._session = session
 
@@ -56,7 +56,7 @@ class _SessionApi(InProcessClientAPI):  # type: ignore[misc] # NVFlare ships no 
         self._session.send(params)
 
 
-def provide_client_api(session: Session) -> None:
+def provide_client_api(session: TrainerSession) -> None:
     """Make `nvflare.client`, and so its patches for Lightning and Transformers, use a session."""
     DataBus().put_data(CLIENT_API_KEY, _SessionApi(session))
 

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 import torch
 
-from tier_local.learning.plugins.runtime.session import Session
+from tier_local.learning.plugins.runtime.session import TrainerSession
 
 
 def provide_flock_sdk(run: Callable[[Any], object]) -> None:
@@ -21,7 +21,7 @@ def provide_flock_sdk(run: Callable[[Any], object]) -> None:
     )
 
 
-def serve_flock_model(session: Session, model: Any) -> NoReturn:
+def serve_flock_model(session: TrainerSession, model: Any) -> NoReturn:
     """Give a model the records, and let it train in every inner round."""
     context = session.receive()
     (dataset := context.folder / "dataset.json").write_text(json.dumps(context.records))

@@ -10,12 +10,12 @@ from flwr.app import DEFAULT_TTL, ArrayRecord, ConfigRecord, Context, Message, M
 from flwr.clientapp import ClientApp
 
 from tier_local.learning.plugins.context import TrainerError, TrainingContext
-from tier_local.learning.plugins.runtime.session import Session, parse_keywords
+from tier_local.learning.plugins.runtime.session import TrainerSession, parse_keywords
 
 _SERVER_ID, _NODE_ID = 1, 2
 
 
-def serve_client_app(session: Session, variables: Iterable[object], code_folder: Path) -> NoReturn:
+def serve_client_app(session: TrainerSession, variables: Iterable[object], code_folder: Path) -> NoReturn:
     """Call the `train` function of the `ClientApp` among a module's variables in every inner round."""
     if (app := next((each for each in variables if isinstance(each, ClientApp)), None)) is None:
         raise TrainerError("the script imports Flower, but defines no ClientApp")
@@ -42,7 +42,7 @@ def _flatten(table: dict[str, Any], prefix: str = "") -> dict[str, Any]:
     return flat
 
 
-def _build_message(session: Session, context: TrainingContext, run_config: dict[str, Any]) -> Message:
+def _build_message(session: TrainerSession, context: TrainingContext, run_config: dict[str, Any]) -> Message:
     # The app's ServerApp does not run. Those of Flower's templates pass the learning rate on as `lr`.
     learning_rate = run_config.get("learning-rate", max(context.learning_rates))
     config = ConfigRecord({"lr": learning_rate, **run_config, "server-round": context.round_index + 1})

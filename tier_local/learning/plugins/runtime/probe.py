@@ -12,13 +12,13 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.module import _IncompatibleKeys, register_module_forward_hook
 
-from tier_local.learning.plugins.runtime.session import Session
+from tier_local.learning.plugins.runtime.session import TrainerSession
 
 _MAX_INPUTS = 64
 _RESHAPES = ("View", "Squeeze", "Unsqueeze", "Reshape", "UnsafeView")
 
 
-class ProbeSession(Session):
+class ProbeSession(TrainerSession):
     """A session without a parent, so that the script starts from its own model.
 
     Its result is some of that model's inputs, after a `model` event with the fields of `ScriptModel`. If the

@@ -15,7 +15,7 @@ from torch.optim.optimizer import register_optimizer_step_post_hook, register_op
 from tier_local.learning.plugins.context import TrainerError, TrainingContext
 
 
-class Session:
+class TrainerSession:
     """The inner rounds of one round, each a `receive` and a `send`. Reports the optimizers' steps.
 
     The site writes a request into a file, and then a byte into a pipe. The session writes its result into

@@ -16,9 +16,9 @@ from collegium.common.access.refusals import WINDOW_S
 from collegium.common.machine.api import routing
 from collegium.common.machine.api.app import MachineApi
 from collegium.common.machine.api.jobs import JobRunner
-from collegium.common.machine.api.store import ApiStore, Job
+from collegium.common.machine.api.store import ApiJob, ApiStore
 from collegium.common.machine.api.tokens import Scope, TokenRequest
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.web import rate_limiter
 from collegium.common.web.errors import UnauthenticatedError
@@ -250,14 +250,14 @@ def test_docs_load_everything_from_the_machine(client: TestClient) -> None:
 def test_crashed_job_fails_and_is_cleaned_up(file: Path) -> None:
     file.touch()
     runner = JobRunner(store := ApiStore(file))
-    runner.start(Job(id=1, kind="crash"), os.chdir, file.unlink)
-    with pytest.raises(ConflictError):
-        runner.start(Job(id=2, kind="crash"), os.chdir, file.unlink)
+    runner.start(ApiJob(id=1, kind="crash"), os.chdir, file.unlink)
+    with pytest.raises(MachineStateError):
+        runner.start(ApiJob(id=2, kind="crash"), os.chdir, file.unlink)
     until(lambda: not file.exists() and store.get_job(1).state == "failed", 120)
 
 
 def test_restart_fails_running_jobs(file: Path) -> None:
-    ApiStore(file).save_job(Job(id=1, kind="run_doctor"))
+    ApiStore(file).save_job(ApiJob(id=1, kind="run_doctor"))
     assert open_client(hospital.API, file).get("/v1/jobs/1").json()["error"]["code"] == "interrupted"
 
 

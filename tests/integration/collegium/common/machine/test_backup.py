@@ -16,7 +16,7 @@ import collegium
 from collegium.cli.main import app
 from collegium.common.machine import encryption
 from collegium.common.machine.api.store import ApiStore
-from deploy.node.node import Node
+from deploy.node.node import NodeInstallation
 from deploy.node.setup import certify_local_hospital
 from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
 from tests.support.federation import shared_nvflare_imports
@@ -245,7 +245,7 @@ def test_interrupted_restore_can_be_repeated(hospital: Path, step: str) -> None:
 
 def test_restored_node_has_its_keys_and_what_it_wrote_while_running(node: Path, hospital: Path) -> None:
     config = NodeConfig.load(node / "node.toml")
-    Node(config).invite_hospital("north", 3600)
+    NodeInstallation(config).invite_hospital("north", 3600)
     with single_instance_lock(config), open_node_database(config) as database:
         database.record_failure(1, 1, Stage.TRAIN, "too_late", "a reason")
         new = restore(back_up(node))
@@ -260,7 +260,7 @@ def test_restored_node_has_its_keys_and_what_it_wrote_while_running(node: Path, 
     restored = NodeConfig.load(new / "node.toml")
     assert b"a reason" in (restored.state_folder / "node.sqlite").read_bytes()
     assert restored.allowed_bundles == (*config.allowed_bundles, installed_bundle())
-    assert Node(restored).list_open_invites() == {}
+    assert NodeInstallation(restored).list_open_invites() == {}
     site_file = set_settings(
         hospital / "hospital.toml", ca_fingerprint=provision.read_ca_fingerprint(node / "ca")
     )
@@ -271,9 +271,9 @@ def test_only_hospitals_deleted_from_the_settings_lose_their_keys(node: Path) ->
     with edit_members(node / "members") as members:
         members |= {"north": "1" * 64, "south": "2" * 64}
     create_invite(node / "ca", node / "members", "aurora", "south", 3600)
-    assert Node.load(node / "node.toml").revoke_unlisted_hospitals() == ["south"]
+    assert NodeInstallation.load(node / "node.toml").revoke_unlisted_hospitals() == ["south"]
     assert read_members(node / "members").keys() == members.keys() - {"south"}
-    assert Node.load(node / "node.toml").list_open_invites() == {}
+    assert NodeInstallation.load(node / "node.toml").list_open_invites() == {}
 
 
 def test_node_knows_which_changes_need_a_restart(node: Path) -> None:

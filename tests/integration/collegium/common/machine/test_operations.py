@@ -22,7 +22,7 @@ from typer.testing import CliRunner
 from collegium.cli.plugins import load_command
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import Scope
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.operations.declaration import InBody, Operation, get_input
 from deploy.node import api as node_api
 from deploy.node import cli as node_cli
@@ -155,7 +155,7 @@ def seen_logs(operation: Operation, machine: Machine) -> Iterator[list[object]]:
     @wraps(operation.function)
     def function(**_: object) -> None:
         seen.append(machine.read_log())
-        raise ConflictError("it was reached", "reached")
+        raise MachineStateError("it was reached", "reached")
 
     original = replace(operation)
     # Routes and commands hold on to the operation, which is frozen.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.common.machine.errors import ConflictError
+from collegium.common.machine.errors import MachineStateError
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
@@ -39,7 +39,7 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     installed = install_plugin(Path(wheel).read_bytes(), site.home / "models")
     for work in ("train", "evaluate", "statistics"):
         assert decode_refusal_rule(site.request(task, work)) is Rule.PLUGINS
-    with pytest.raises(ConflictError):
+    with pytest.raises(MachineStateError):
         site.hospital.check_dataset(task.spec, task.rows, (), print, register=None)
     assert str(installed.code_folder) not in sys.path
 

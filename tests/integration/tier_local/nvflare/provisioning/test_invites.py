@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from collegium.common.cli.output import CommandError
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.node import cli as node_cli
-from deploy.node.node import Node, serve_invites
+from deploy.node.node import NodeInstallation, serve_invites
 from tests.support.federation import provision_locally, shared_nvflare_imports
 from tests.support.flower_rig import until
 from tests.support.local_world import COMMAND
@@ -62,7 +62,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         shared_nvflare_imports(),
     ):
         try:
-            until(lambda: Node.load(file).read_overview().server_version, 120, "the server")
+            until(lambda: NodeInstallation.load(file).read_overview().server_version, 120, "the server")
             yield file
         finally:
             server.terminate()
@@ -131,7 +131,7 @@ def test_hospital_that_left_before_the_signing_gets_its_certificate(
     file = invite(node, "impatient", tmp_path / "invite")
     monkeypatch.setattr(invites, "CERTIFICATE_TIMEOUT_S", 0)
     assert init(tmp_path / "site", file)["code"] == "not_certified"
-    until(Node.load(node).certify_invited_hospital, 60, "the signing")
+    until(NodeInstallation.load(node).certify_invited_hospital, 60, "the signing")
     key = init(tmp_path / "site", file)["key_fingerprint"]
     assert key == read_members(node.with_name("members"))["impatient"]
 
@@ -142,7 +142,7 @@ def test_replaced_revoked_and_expired_invites_are_refused(node: Path, tmp_path: 
             invites.request_certificate(sent, b"request", tmp_path, print)
         return raised.value.code
 
-    operations = Node.load(node)
+    operations = NodeInstallation.load(node)
     replaced, revoked = (operations.invite_hospital("late", 3600) for _ in range(2))
     assert find_code(replaced) == "invite_unknown"
     operations.remove_hospital("late")
@@ -155,7 +155,7 @@ def test_replaced_revoked_and_expired_invites_are_refused(node: Path, tmp_path: 
 
 
 def test_invite_is_no_member_and_collects_no_request(node: Path, tmp_path: Path) -> None:
-    kit = Node.load(node).invite_hospital("curious", 3600).write_kit(tmp_path)
+    kit = NodeInstallation.load(node).invite_hospital("curious", 3600).write_kit(tmp_path)
     for greeting in (ClientGreeting(purpose="main"), ClientGreeting(purpose="invite")):
         with pytest.raises(ConnectionFailedError) as raised:
             connect_to_server(kit, greeting)
@@ -163,7 +163,7 @@ def test_invite_is_no_member_and_collects_no_request(node: Path, tmp_path: Path)
 
 
 def test_server_cannot_substitute_a_request(node: Path, tmp_path: Path) -> None:
-    operations, folders = Node.load(node), (node.with_name("ca"), node.with_name("members"))
+    operations, folders = NodeInstallation.load(node), (node.with_name("ca"), node.with_name("members"))
     victim, accomplice = (operations.invite_hospital(name, 3600) for name in ("victim", "accomplice"))
     request = provision.create_request(tmp_path, NETWORK, "victim", Role.SITE)
     for forged in (
@@ -183,7 +183,7 @@ def test_request_under_another_identity_revokes_the_invite(
     node: Path, tmp_path: Path, name: str, role: Role
 ) -> None:
     """The hospital's request claims to be from another hospital, the server or a node."""
-    operations, members = Node.load(node), node.with_name("members")
+    operations, members = NodeInstallation.load(node), node.with_name("members")
     request, before = provision.create_request(tmp_path, NETWORK, name, role), read_members(members)
     sent = operations.invite_hospital("liar", 3600).sign(request)
     with pytest.raises(InvalidInputError, match="not liar"):

@@ -17,7 +17,7 @@ from tier_local.hospital.cli import app
 from tier_local.nvflare.provisioning.hospital import render_settings
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.consent import KEY_FILE, LEDGER_FILE
-from tier_local.site.results import Update, Vote
+from tier_local.site.results import SiteVote, Update
 
 TEXTS = ["Zyxwvut has a cough", "a broken arm", "fever"]
 SECOND_PARENT = "0x" + "33" * 32
@@ -41,7 +41,7 @@ def hospital(tmp_path: Path) -> Hospital:
 def use_records(hospital: Hospital, texts: list[str], use: JobKind = "train", **fields: Any) -> None:
     hospital.store(texts)
     read_texts(permit := hospital.admit(use, **fields))
-    permit.release(Update(make_tensors(1)) if use == "train" else Vote({}))
+    permit.release(Update(make_tensors(1)) if use == "train" else SiteVote({}))
 
 
 def withdraw(hospital: Hospital, *options: str) -> Any:

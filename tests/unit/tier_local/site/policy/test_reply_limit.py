@@ -13,7 +13,7 @@ from tier_local.learning.training.scoring import StratumSums
 from tier_local.site.permit import Permit
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.site.results import Acceptance, Vote
+from tier_local.site.results import Acceptance, SiteVote
 
 
 def open_permit(hospital: Hospital) -> Permit:
@@ -25,7 +25,7 @@ def open_permit(hospital: Hospital) -> Permit:
 
 def vote(permit: Permit, records: int = 24, pooled: int = 0) -> None:
     sums = StratumSums(np.array([1.5, 0.0]), np.array([records, 0]), 0.0, pooled)
-    permit.release(Vote({"parent": sums}))
+    permit.release(SiteVote({"parent": sums}))
 
 
 def counted_kinds(hospital: Hospital) -> list[str]:
