@@ -5,7 +5,7 @@ as `node@3fa9c1`, and a process can rename only itself.
 """
 
 import hashlib
-import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -35,12 +35,14 @@ def stop_services(role: MachineRole, settings_file: Path, units: Sequence[str]) 
 
     Raises:
         CommandError: A process belongs to another user, or has not ended in time.
-        SystemSetupError: systemd has failed to stop a unit.
+        SystemSetupError: systemd has failed to stop a unit, or this user may not.
     """
-    if os.geteuid() == 0 and has_systemd():
+    # Not only as root: a signal would miss a unit's processes, or systemd would restart them.
+    if has_systemd():
         installed = [file for name in units if (file := SYSTEM_UNIT_FOLDER / name).exists()]
         paths = {str(settings_file), str(settings_file.parent.resolve() / settings_file.name)}
-        if any(path in file.read_text() for file in installed for path in paths):
+        whole_path = re.compile(rf"(?<![\w./-])({'|'.join(map(re.escape, paths))})(?![\w./-])")
+        if any(whole_path.search(file.read_text()) for file in installed):
             names = (file.name for file in installed)
             run_system_command(f"cannot stop the {role}", "systemctl", "stop", *names)
     if remaining := terminate_by_name(_derive_process_name(role, settings_file), STOP_TIMEOUT_S):

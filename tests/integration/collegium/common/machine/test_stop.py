@@ -65,16 +65,17 @@ def test_stop_gives_up_on_a_process_that_stays(
     assert stop("node", tmp_path)["error"]["code"] == "still_running"
 
 
-def test_root_stops_the_units_only_of_this_installation(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("uid", [0, 1000])
+def test_stop_asks_systemd_only_for_the_units_of_this_installation(
+    uid: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     commands: list[tuple[str, ...]] = []
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
     monkeypatch.setattr(services, "has_systemd", lambda: True)
     monkeypatch.setattr(services, "SYSTEM_UNIT_FOLDER", tmp_path)
     monkeypatch.setattr(services, "run_system_command", lambda _, *command: commands.append(command))
     (tmp_path / "a.service").write_text(f"ExecStart=collegium node start --config {tmp_path}/node.toml")
     (tmp_path / "other").mkdir()
-    for folder in (tmp_path / "other", tmp_path):
+    for folder in (tmp_path / "other", Path("/"), tmp_path):
         services.stop_services("node", folder / "node.toml", ["a.service", "missing.service"])
     assert commands == [("systemctl", "stop", "a.service")]
