@@ -112,13 +112,11 @@ class _RequestBody:
 
     async def _receive(self, path: Path, max_bytes: int) -> None:
         size_bytes = 0
-        # Not the shared threads: the uploads that wait for this may hold all of them.
-        limiter = anyio.CapacityLimiter(1)
         with path.open("wb") as file, anyio.move_on_after(BODY_TIMEOUT_S) as timeout:
             async for chunk in self.caller.request.stream():
                 if (size_bytes := size_bytes + len(chunk)) > max_bytes:
                     raise TooLargeError(f"there is room for a file of only {max_bytes} bytes")
-                await anyio.to_thread.run_sync(file.write, chunk, limiter=limiter)
+                await anyio.to_thread.run_sync(file.write, chunk)
                 timeout.deadline = anyio.current_time() + BODY_TIMEOUT_S
         if timeout.cancelled_caught:
             raise RequestTimeoutError(f"no data arrived for {BODY_TIMEOUT_S:.0f} s")
@@ -209,15 +207,17 @@ class _OperationRoute:
         operation, file = self._operation, request.app.state.settings_file
         caller = _RestCaller(self._role, file, request.state.token, request, operation, paging, if_match)
         arguments |= dict(body)
+        limiter = _EMERGENCY_THREADS if operation.is_emergency else None
         if self._upload and (self._upload.default is Parameter.empty or _has_body(request)):
             arguments[self._upload.name] = _RequestBody(caller)
+            # Its thread waits for the client, so slow uploads could otherwise block refusals and revocations.
+            limiter = anyio.CapacityLimiter(1)
 
         def perform() -> Any:
             machine = {self._role: self._load(file)} if operation.takes(self._role) else {}
             with caller.uploads:
                 return operation.perform(caller, **arguments, **machine)
 
-        limiter = _EMERGENCY_THREADS if operation.is_emergency else None
         result = await anyio.to_thread.run_sync(perform, limiter=limiter)
         if isinstance(result, ApiJob):
             response.headers["Location"] = f"/v1/jobs/{result.id}"

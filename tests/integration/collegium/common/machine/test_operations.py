@@ -12,6 +12,7 @@ from functools import wraps
 from pathlib import Path
 from typing import Any
 
+import anyio
 import click
 import httpx
 import pytest
@@ -263,6 +264,19 @@ def test_the_log_gets_no_key_and_no_secret(machine: Machine) -> None:
     assert "payer_key" in log
     assert secret not in log
     assert (machine.scratch / "payer.key").read_text().strip().removeprefix("0x") not in log
+
+
+@pytest.mark.parametrize("role", ["hospital"])
+def test_an_upload_holds_no_shared_thread(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    held = []
+
+    async def receive(*_: object) -> None:
+        held.append(anyio.to_thread.current_default_thread_limiter().borrowed_tokens)
+        raise MachineStateError("it was reached", "reached")
+
+    monkeypatch.setattr("collegium.common.machine.operations.routes._RequestBody._receive", receive)
+    machine.client.put(f"/v1/tasks/{SPEC.digest}/approval?dataset=south", content=b"adapter")
+    assert held == [0]
 
 
 @pytest.mark.parametrize("role", ["hospital"])
