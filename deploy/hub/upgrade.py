@@ -4,13 +4,15 @@ from pathlib import Path
 
 from collegium.common.cli.output import bad_input
 from collegium.common.machine.backup_archive import BackupRequest
+from collegium.common.system.privileges import acting_as
 from deploy.hub import chain, steps
 from deploy.hub.backup import back_up_hub
 from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.folders import make_folders
 from deploy.hub.init import lock_hub
 from deploy.hub.restore import require_stopped
-from orchestrator.cli.server import require_no_restore
+from orchestrator.cli.server import audit_local_operation, require_no_restore
+from orchestrator.cli.system_users import find_service_user
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 
@@ -50,6 +52,10 @@ def upgrade(settings: Settings, config: Path, request: BackupRequest | None) -> 
             yield f"a backup without artifacts: {request.path}"
         if is_old:
             yield f"the database's tables, revision {steps.migrate_database(settings)}"
+        if request is not None:
+            # The backup has the hub's keys. Only now does the log have this version's schema.
+            with acting_as(find_service_user(settings)):
+                audit_local_operation(settings, "backup")
         make_folders(settings)
         yield from steps.ensure_certificates(settings, config)
         yield from steps.ensure_service_files(settings, config, overwrite=True)

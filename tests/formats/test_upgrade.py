@@ -2,6 +2,8 @@
 
 import json
 import os
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -38,6 +40,8 @@ def test_hub(release: str, tmp_path: Path) -> None:
         with ensure_chain_runs(load_settings()):
             run("hub", "projection")
     assert saved_states.read_hub_facts(home) == facts
+    with closing(sqlite3.connect(home / "database/hub.sqlite3")) as database:
+        assert ("backup",) in database.execute("SELECT operation FROM audit_log")
 
 
 @pytest.mark.parametrize("release", RELEASES)
