@@ -4,8 +4,6 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from pyrage.x25519 import Identity
-
 from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.backup_archive import BackupRequest, read_backup
 from collegium.common.system.privileges import acting_as, require_root_only
@@ -48,7 +46,7 @@ class HubMaintenance:
     def restore(
         self,
         backup_file: Path,
-        identities: Sequence[Identity],
+        identity_files: Sequence[Path],
         config: Path | None,
         user: str | None,
         may_replace: bool,
@@ -63,7 +61,7 @@ class HubMaintenance:
             state = SYSTEM_STATE_FOLDER if file == DEFAULT_FILE else file.parent
         # A hub's backup may not fit in memory.
         scratch = next(filter(os.path.isdir, (state, *state.parents)))
-        with read_backup(backup_file, identities, "hub", scratch) as backup:
+        with read_backup(backup_file, identity_files, "hub", scratch) as backup:
             yield from (f"created {line}" for line in restore(file, backup, may_replace=may_replace))
         yield "Next: `collegium hub doctor`, start the hub, and issue new API tokens."
 

@@ -24,11 +24,11 @@ from typing import IO, BinaryIO
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 from pydantic import BaseModel
-from pyrage.x25519 import Identity, Recipient
+from pyrage.x25519 import Recipient
 
 import collegium
 from collegium.common.cli.output import bad_input
-from collegium.common.machine.encryption import decrypt, open_encrypted
+from collegium.common.machine.encryption import decrypt, open_encrypted, read_identities
 from collegium.common.system.files import PARTIAL_PREFIX, atomic_writer, sync_folder
 from collegium.common.system.privileges import create_folders
 from collegium.common.system.settings_file import MachineRole
@@ -170,13 +170,13 @@ def open_backup(out: BackupOutput, role: MachineRole, file: Path) -> Iterator[Ba
 
 @contextmanager
 def read_backup(
-    file: Path, identities: Sequence[Identity], role: MachineRole, scratch: Path | None = None
+    file: Path, identity_files: Sequence[Path], role: MachineRole, scratch: Path | None = None
 ) -> Iterator[BackupReader]:
     """Decrypt and check a whole backup, so that a wrong key or a damaged file changes nothing.
 
     Args:
         file: The backup.
-        identities: The private keys to try.
+        identity_files: The private keys to try. They are not kept: the block may fork as a service user.
         role: Whose backup it must be.
         scratch: The folder for the decrypted archive, which has no name there. None keeps it in memory.
 
@@ -187,7 +187,7 @@ def read_backup(
         message = f"{file} is a hub's backup from Collegium 0.2.0: restore it with that version, then upgrade"
         raise bad_input(message, "incompatible_version")
     with BytesIO() if scratch is None else tempfile.TemporaryFile(dir=scratch) as decrypted:
-        decrypt(file, decrypted.write, identities)
+        decrypt(file, decrypted.write, read_identities(identity_files))
         try:
             backup = BackupReader(ZipFile(decrypted))
         except (BadZipFile, EOFError, KeyError, RuntimeError, ValueError, zlib.error) as error:

@@ -44,10 +44,10 @@ def parse_recipients(keys: Sequence[str] | None) -> list[Recipient]:
         raise bad_input(f"--recipient is invalid: {remedy}", "invalid_recipient") from None
 
 
-def read_identities(files: Sequence[Path] | None) -> list[Identity]:
+def read_identities(files: Sequence[Path]) -> list[Identity]:
     """Read the private keys in the files of `--identity`. Raises `CommandError` if one is not such a file."""
     identities = []
-    for file in files or ():
+    for file in files:
         lines = map(str.strip, file.read_text(errors="replace").splitlines())
         try:
             identities += [Identity.from_str(line) for line in lines if line and not line.startswith("#")]

@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyrage.x25519 import Identity
-
 import collegium
 from collegium.common.cli.output import bad_input
 from collegium.common.machine.api.store import ApiStore
@@ -56,7 +54,7 @@ class InstallationMaintenance:
     def restore(
         self,
         backup_file: Path,
-        identities: Sequence[Identity],
+        identity_files: Sequence[Path],
         config: Path | None,
         user: str | None,
         may_replace: bool,
@@ -67,7 +65,7 @@ class InstallationMaintenance:
             raise bad_input(f"a {self.machine}'s state is never replaced: restore into an empty folder")
         file = self._choose_settings_file(config)
         home = file.parent
-        with read_backup(backup_file, identities, self.machine) as backup:
+        with read_backup(backup_file, identity_files, self.machine) as backup:
             manifest = backup.manifest
             if parse_series(manifest.version) > parse_series(collegium.__version__):
                 message = f"Collegium {manifest.version} made the backup: install that version or a later one"

@@ -14,8 +14,6 @@ from collegium.common.machine.commands import ConfigOption
 from collegium.common.machine.errors import translate_errors
 
 if TYPE_CHECKING:
-    from pyrage.x25519 import Identity
-
     from collegium.common.machine.backup_archive import BackupRequest
     from collegium.common.system.settings_file import MachineRole
 
@@ -63,7 +61,7 @@ class RoleMaintenance(Protocol):
     def restore(
         self,
         backup_file: Path,
-        identities: Sequence["Identity"],
+        identity_files: Sequence[Path],
         config: Path | None,
         user: str | None,
         may_replace: bool,
@@ -132,8 +130,7 @@ def build_maintenance_app(
         config: ConfigOption = None,
     ) -> CommandResult:
         """Set up a machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
-        identities = encryption.read_identities(identity)
-        notices = _report(load().restore(file.absolute(), identities, config, user, replace))
+        notices = _report(load().restore(file.absolute(), identity or (), config, user, replace))
         return CommandResult({"notices": notices}, f"The {role} is restored.")
 
     @app.result_command("upgrade")
