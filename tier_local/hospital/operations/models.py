@@ -224,16 +224,17 @@ def recalibrate_run(
     run: Annotated[Path, LocalOnly("A folder with task.json and adapter.safetensors.", read=Path)],
     file: Annotated[Path, LocalOnly("Records with outcomes.", read=Path)],
     adapter: Annotated[str | None, LocalOnly("Default: federated, or else personalized.")] = None,
+    column: Annotated[list[str] | None, LocalOnly("Assign a column, as ROLE=NAME. Repeatable.")] = None,
     mapping: MappingText = "",
     model_cache: ModelCache = DEFAULT_CACHE,
 ) -> RecalibrationResult:
     """Without a site: recalibrate the model in this folder, for `predict`, `evaluate` and `export`."""
+    from tier_local.learning.data.layout import parse_assignments
     from tier_local.learning.run import Run
 
-    tables = SiteMapping.parse(mapping).to_tables()
-    return RecalibrationResult(
-        calibration=Run.load(run, model_cache).recalibrate(file, mapping=tables, adapter=adapter)
-    )
+    columns, tables = parse_assignments(column, "--column"), SiteMapping.parse(mapping).to_tables()
+    fitted = Run.load(run, model_cache).recalibrate(file, columns=columns, mapping=tables, adapter=adapter)
+    return RecalibrationResult(calibration=fitted)
 
 
 @Operation(
