@@ -51,8 +51,7 @@ _OFFLINE_NOTES = (
 
 
 class Bundle:
-    """An evidence bundle as an ``ArtifactSource``. Raises ``VerificationInputError`` if the zip is
-    malformed."""
+    """An evidence bundle as an ``ArtifactSource``. Raises ``VerificationInputError`` for a bad zip."""
 
     def __init__(self, file: IO[bytes]) -> None:
         with _translate_zip_errors():

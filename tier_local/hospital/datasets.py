@@ -138,8 +138,7 @@ class DatasetProtection:
     def require_unbroken(
         self, policy: Policy, spec: TaskSpec, find_reasons: Callable[[TaskSpec], Iterable[str]]
     ) -> None:
-        """Raise `MachineStateError` if there are reasons why records for `spec` break another of its
-        tasks."""
+        """Raise `MachineStateError` if records for `spec` would break another of its tasks."""
         if not (others := [each for each in self._list_unexpired_tasks(policy) if each != spec.digest]):
             return
         specs, broken = {each.digest: each for each in list_offered_tasks(self._site.state_folder)}, []
