@@ -1,7 +1,7 @@
 """Measures memory, traffic and time with large adapters and models. ``PARTS`` lists the scenarios.
 
-The part ``hub`` measures the hub in a round of 4 proposers and 8 voters with 336 MB adapters. ``collegium hub
-serve``, the worker, Anvil, the SuperLink with its coordinator, and eight nodes all run as real processes. The
+The part ``hub`` measures the hub in a round of 4 proposers and 8 voters with 336 MB adapters. The hub's API,
+the worker, Anvil, the SuperLink with its coordinator, and eight nodes all run as real processes. The
 adapter is float32 LoRA of rank 32 on all linear layers of Mistral 7B. Nothing is trained: each network's
 inner tier is ``_scale_network``. The benchmark needs about 30 GB of disk.
 

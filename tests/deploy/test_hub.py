@@ -91,7 +91,7 @@ def test_internet_facing_users_cannot_read_secrets(deployed: Consortium) -> None
     users = {
         "tier_global.flower.superlink": "collegium-superlink",
         "nginx: worker": "collegium-proxy",
-        " serve": "collegium",
+        "hub start --only api": "collegium",
     }
     for fragment, user in users.items():
         found = {psutil.Process(pid).uids() for pid, line in parts(deployed).items() if fragment in line}

@@ -9,7 +9,7 @@ import pytest
 
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import TaskView
-from deploy.node import operations
+from deploy.node import node
 from tests.support.protocol_examples import TERMS
 
 ENDED = TaskView(TERMS.model_copy(update={"rounds": 12}), 1, 100, 5, 5, 5, 0, False, False, "0x", ("node",))
@@ -32,8 +32,8 @@ def test_end_reason(
     chain = Mock(read=Mock(return_value=0))
     chain.task.return_value = replace(ENDED, **changes)
     chain.round.return_value = Mock(phase=phase, closed_unix_s=100)
-    monkeypatch.setattr(operations, "connect_chain", lambda _: chain)
+    monkeypatch.setattr(node, "connect_chain", lambda _: chain)
     config = Mock(address="node", network_name="north", state_folder=tmp_path, file=tmp_path / "node.toml")
-    summary = operations.Node(config).read_task(1)
+    summary = node.NodeInstallation(config).read_task(1)
     assert (summary.state, summary.end_reason) == ("finished" if reason else "in_round", reason)
     assert [each.cause for each in summary.waits] == ([] if reason else ["not_connected"])

@@ -9,7 +9,11 @@ from typing import Any
 import peft
 import pytest
 import torch
-from tests.integration.tier_local.test_saved_adapter import (
+from transformers import AutoModelForCausalLM, AutoTokenizer
+from typer.testing import CliRunner
+
+from collegium.cli.main import app
+from tests.integration.tier_local.learning.training.test_saved_adapter import (
     build_run,
     compute_loss,
     draft,
@@ -17,10 +21,6 @@ from tests.integration.tier_local.test_saved_adapter import (
     save_base,
     save_with_peft,
 )
-from transformers import AutoModelForCausalLM, AutoTokenizer
-from typer.testing import CliRunner
-
-from collegium.cli.main import app
 from tests.support.paths import REPOSITORY
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.training.merging import merge_adapter

@@ -14,9 +14,9 @@ import httpx
 import numpy as np
 import pytest
 from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
-from tests.integration.tier_local.test_saved_adapter import build_run, save_base
 
 import collegium
+from tests.integration.tier_local.learning.training.test_saved_adapter import build_run, save_base
 from tests.support.kind_tasks import run as run_command
 from tests.support.paths import REPOSITORY
 from tests.support.workers import ignore
