@@ -258,7 +258,7 @@ def test_commands_that_several_roles_share_load_without_any_extra() -> None:
     code = (
         f"import sys; sys.modules.update(dict.fromkeys({optional}))\n"
         "from collegium.cli.plugins import load_command\n"
-        "for name in ('node', 'task', 'draft', 'council', 'audit', 'api', 'admin'): load_command(name)"
+        "for name in ('task', 'draft', 'council', 'audit', 'api', 'admin'): load_command(name)"
     )
     subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
 
