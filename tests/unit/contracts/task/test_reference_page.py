@@ -39,7 +39,8 @@ def keys_and_values(annotation: object) -> Iterator[str]:
 def test_example_spec_is_valid() -> None:
     spec = TaskSpec.parse(first_code_block("json").encode())
 
-    assert spec.model_fields_set == set(TaskSpec.model_fields)
+    # That key remains only so that earlier specs keep their digests.
+    assert spec.model_fields_set == set(TaskSpec.model_fields) - {"outer_optimiser"}
 
 
 def test_example_draft_is_valid(tmp_path: Path) -> None:

@@ -129,7 +129,7 @@ def test_a_report_survives_the_hubs_outage_and_a_failed_repeat(
     task = Mock(parent_digest="trained", terms=Mock(committing_s=1))
     for name in ("build_hub_transport", "connect_hub", "verify_model", "Job"):
         monkeypatch.setattr(validation, name, Mock())
-    monkeypatch.setattr(validation.RoundFiles, "spec", lambda *_: Mock(privacy=is_private))
+    monkeypatch.setattr(validation.RoundFiles, "spec", lambda *_: Mock(limits_validations=is_private))
     monkeypatch.setattr(validation, "connect_chain", lambda _: Mock(task=lambda _: task))
     monkeypatch.setattr(validation, "Client", Mock(return_value=nullcontext(hub)))
     arguments = Mock(state_folder=tmp_path, delivers_models=False), backend, 1, str
