@@ -967,7 +967,6 @@ name-hint = Kleinbuchstaben, Ziffern und Bindestriche. Für alle sichtbar.
 task-template-hint = { $model }, mit { $size } trainierten Gewichten.
 template-selected = Ausgewählt
 template-settings-hint = Eine Vorlage legt das Modell, die Datensätze und die Trainingseinstellungen fest. Um sie zu ändern, bearbeiten Sie task.toml und fügen die Datei als Vorlage hinzu:
-planned-rounds-hint = Der Verlauf der Lernrate ist für { $n } geplant.
 available-data = Verfügbare Daten
 held-out = Validierung
 patients = Personen

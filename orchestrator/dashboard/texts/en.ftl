@@ -970,7 +970,6 @@ name-hint = Lowercase letters, digits and hyphens. Visible to everyone.
 task-template-hint = { $model }, with { $size } of trained weights.
 template-selected = Selected
 template-settings-hint = A template fixes the model, the records and the training settings. To change them, edit task.toml and add it as a template:
-planned-rounds-hint = The learning rate schedule is planned for { $n }.
 available-data = Available data
 held-out = Held out
 patients = Patients

@@ -1,7 +1,7 @@
 """Pure rules for creating a task from a template.
 
 A task template is a complete spec, created on a machine that has the base model. A new task changes only its
-name, purpose and initial adapter, so the hub never loads a model.
+name, purpose, initial adapter and the length of its learning rate schedule, so the hub never loads a model.
 """
 
 import json
@@ -11,14 +11,9 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from contracts.api.drafts import (
-    TaskTemplateResponse,
-    TemplateTaskRequest,
-)
+from contracts.api.drafts import TaskTemplateResponse, TemplateTaskRequest
 from contracts.errors import ProtocolError
-from contracts.protocol.terms import (
-    Terms,
-)
+from contracts.protocol.terms import Terms
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
@@ -69,13 +64,18 @@ def have_same_layout(one: TaskSpec, other: TaskSpec) -> bool:
 def build_spec(request: TemplateTaskRequest, template: TaskSpec) -> TaskSpec:
     """Return the template with the request's name, purpose and model to start from.
 
+    A learning rate schedule that decays is refitted to the request's rounds, as in a draft.
+
     Raises:
         InvalidDraftError: The name or the purpose is invalid.
+        InvalidTermsError: A term is invalid, or the privacy budget does not cover the rounds.
     """
     document = json.loads(template.canonical_bytes())
     document.pop("purpose", None)
     document |= request.model_dump(include={"name", "purpose"}, exclude_none=True)
     document["initial_adapter_digest"] = request.start_from or template.initial_adapter_digest
+    if template.training.schedule.rounds is not None:
+        document["training"]["schedule"]["rounds"] = template.build_terms(**request.terms).rounds
     try:
         return TaskSpec.model_validate_json(json.dumps(document))
     except ValidationError as error:

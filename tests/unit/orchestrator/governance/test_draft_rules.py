@@ -48,9 +48,11 @@ def make_draft(**fields: Any) -> TemplateTaskRequest:
 
 
 @pytest.mark.parametrize("template", [TEMPLATE, make_private(TEMPLATE)])
-def test_a_task_differs_from_its_template_only_in_name_and_purpose(template: TaskSpec) -> None:
+def test_a_task_differs_from_its_template_only_in_name_purpose_and_schedule(template: TaskSpec) -> None:
     spec, terms = build_task(make_draft(terms={"rounds": 1}), template)
-    assert spec.model_dump() == template.model_dump() | {"name": "wards", "purpose": None}
+    expected = template.model_dump() | {"name": "wards", "purpose": None}
+    expected["training"]["schedule"]["rounds"] = 1
+    assert spec.model_dump() == expected
     assert (TaskSpec.parse(spec.canonical_bytes()).digest, terms.rounds) == (terms.spec_digest, 1)
 
 
