@@ -34,8 +34,8 @@ def read_revision(connection: Connection) -> str | None:
         return revision
     if revision < known[0]:
         raise UnknownSchemaError(
-            f"the database has revision {revision}, from before the first release, and cannot be migrated; "
-            "name an empty one in database_url and run `collegium hub init`"
+            f"the database has revision {revision}, from before release 0.2.0; "
+            "run `collegium hub upgrade` with that release first"
         )
     raise UnknownSchemaError(
         f"the database has revision {revision}, and this version knows none after {known[-1]}; "

@@ -41,7 +41,7 @@ def test_an_empty_database_gets_the_schema_of_the_models(tmp_path: Path, databas
 
 
 @pytest.mark.parametrize(
-    ("revision", "advice"), [("0112", "collegium hub init"), ("9999", "install the version")]
+    ("revision", "advice"), [("0112", "collegium hub upgrade"), ("9999", "install the version")]
 )
 def test_a_database_of_an_unknown_revision_is_refused(
     tmp_path: Path, databases: Databases, revision: str, advice: str
