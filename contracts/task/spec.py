@@ -93,7 +93,7 @@ class TaskSpec(SpecModel):
     @model_validator(mode="after")
     def _check_compatibility(self) -> Self:
         if conflict := find_conflict(self.features):
-            # Unlike a `ValueError`, this names the field, so that a form can mark it.
+            # Unlike a `ValueError`, this names the field.
             error = PydanticCustomError("incompatible", "{conflict}", {"conflict": str(conflict)})
             path = tuple(conflict.features[0].key.split("."))
             raise ValidationError.from_exception_data(

@@ -87,7 +87,7 @@ def call_api(
     """Call an operation of the hub's REST API, and print its JSON response.
 
     For example: `collegium api pause_task task=1`. A list is read to its end, unless you give limit or
-    cursor. A secret is never printed, and an artifact is checked against its digest.
+    cursor. A token's or an invite's secret goes only to --out, and an artifact is checked against its digest.
     """
     operations = fetch_operations(api)
     if name is None:

@@ -1,4 +1,4 @@
-"""Drops the tables of the features that 0.3.0 removes."""
+"""Drops the tables of the features that 0.3.0 removes, and renames the problem of a paused site."""
 
 from alembic import op
 
@@ -7,7 +7,7 @@ down_revision = "0113"
 
 
 def upgrade() -> None:
-    """Drop the tables, and rename the problem of a paused site."""
+    """Update the paused sites, and drop the tables."""
     op.execute("UPDATE sites SET problem = 'paused' WHERE problem = 'stopped'")
     op.drop_table("round_traffic")
     op.drop_table("evaluations")

@@ -48,7 +48,6 @@ MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON = 10, 20
 """The highest limits that a policy may set. Higher ones would amount to a waiver without its disclosure."""
 PAUSE_FILE = "STOP"
 """The site is paused while this file exists next to its policy. Renaming it would end existing pauses."""
-"""All work is refused while this file exists next to the policy. It is fixed, so a pause needs no policy."""
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
