@@ -338,7 +338,8 @@ def test_a_node_signs_in(rig: Rig, runner: CommandRunner, node_config: Path, tmp
         "--out",
         str(out),
     )
-    assert runner.run(*login) == (ExitCode.OK, {"node": NODE.address, "file": str(out)})
+    code, written = runner.run(*login)
+    assert (code, written.keys(), written["file"]) == (ExitCode.OK, {"url", "file"}, str(out))
     runner.written(out)
     code, listed = runner.as_holder(out, "api", "list_tokens")
     assert code == ExitCode.OK

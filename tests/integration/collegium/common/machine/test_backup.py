@@ -112,7 +112,7 @@ def test_restored_hospital_keeps_key_and_withdrawals_but_is_paused(hospital: Pat
     tokens = [(home / "api/operator.token").read_text().strip() for home in (hospital, new)]
     assert [ApiStore(after.file).authenticate(token) is not None for token in tokens] == [False, True]
     assert after.read_policy() == before.read_policy()
-    assert ApiStore(after.file).check_audit_log().rows == 2, "the withdrawal and the restore"
+    assert ApiStore(after.file).check_audit_log().rows == 3, "the withdrawal's start and end, and the restore"
     assert file.stat().st_mode & 0o077 == 0
     restore(file, exit_code=3)
 
