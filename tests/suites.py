@@ -90,7 +90,8 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     "faults": [
         # Deadlines pass in real time here, so nothing may run beside these.
         Batch(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
-        Batch(("e2e", "integration"), marker="fault"),
+        Batch(("e2e", "integration/tier_global"), marker="fault"),
+        Batch(("integration",), marker="fault"),
         # These mostly wait for timeouts, so they all run at once.
         Batch(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
         Batch(("faults",), processes=3),
@@ -98,15 +99,9 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     ],
     "system": [
         Batch(("e2e/test_operator_guide.py", f"{_LOCAL}/test_train_document.py", "integration/examples")),
-        Batch(
-            (
-                "e2e",
-                f"{_LOCAL}/nvflare/runners",
-                f"{_LOCAL}/runners",
-                "integration/tier_global",
-                "integration/deploy",
-            )
-        ),
+        Batch(("e2e",)),
+        Batch((f"{_LOCAL}/nvflare/runners", f"{_LOCAL}/runners")),
+        Batch(("integration/tier_global", "integration/deploy")),
         Batch(("browser",)),
         Batch(("examples",), shares_fixtures=False),
         Batch(

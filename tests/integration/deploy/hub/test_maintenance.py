@@ -172,7 +172,7 @@ def test_expiry_is_announced_weeks_ahead(
     rig.clock.unix_s += 61 * DAY_S
     certificate, tokens = maintenance_rig.run_due_checks()
     assert "CA" in certificate
-    assert "tokens rotate" in tokens
+    assert "rotate_token" in tokens
     assert caplog.messages.count(certificate) == 1
     metrics = rig.anonymous.get("/metrics", headers={"Authorization": f"Bearer {token}"}).text
     assert 'collegium_warning{subject="certificates"} 1' in metrics

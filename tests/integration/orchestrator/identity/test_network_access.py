@@ -47,7 +47,9 @@ def test_only_a_read_only_token_outlives_its_creator(rig: Rig, operator: TestCli
     assert monitor.post("/v1/tokens", json=TOKEN).status_code == 403
 
 
-def test_a_token_works_although_its_scope_names_a_removed_operation(rig: Rig, operator: TestClient) -> None:
+def test_a_token_works_although_its_scope_names_a_removed_operation(rig: Rig) -> None:
+    # Not from a sign-in with a key, whose tokens cannot be rotated.
+    operator = connect(rig, rig.admin.post("/v1/tokens", json=TOKEN | {"read_only": False}).json()["secret"])
     created = operator.post("/v1/tokens", json=TOKEN | {"ttl_s": 60}).json()
     with rig.database.write() as unit:
         unit.get_one(TokenRecord, created["token"]).operations = ["list_deliveries", "list_nodes"]
