@@ -13,6 +13,9 @@ CREATE TABLE audit_details (
 	text TEXT NOT NULL, 
 	PRIMARY KEY (digest)
 );
+INSERT INTO "audit_details" VALUES('0x1aec5c648c8354bfcbc82ea30644ace9e9f4f3ea90c8ae9b037dabd46ca2bbb7','{"digest": "0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8", "file": "a file", "register": true, "dataset": "stays", "revoke_others": true}');
+INSERT INTO "audit_details" VALUES('0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','{"dataset": "stays", "revoked": [], "extended": []}');
+INSERT INTO "audit_details" VALUES('0x142a304f2ade22b31ff18a4b3593b6bdeb324737c77bc966cfe62cab4d35e242','{"name": "stays", "disclosure_digest": "0x2eb1879166218669e491b7f7680ac9372f53d156d23788099c912e2249dcdfcf"}');
 CREATE TABLE audit_log (
 	number BIGINT NOT NULL, 
 	time_unix_s BIGINT NOT NULL, 
@@ -31,8 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798945307,'uid 0','host','register data set stays for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'done',NULL,'4dc4e1d5651c4b1fb3c1306080098601',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xe1eec8de65189a033dc4e774ab410d834686a7fdeff1f9e0cac0d8ef3429a22f');
-INSERT INTO "audit_log" VALUES(2,1798945309,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'dd15d64082414a8cba098cbb516261e6',NULL,'0xe1eec8de65189a033dc4e774ab410d834686a7fdeff1f9e0cac0d8ef3429a22f','0x4fc1e26f39e7419ca6d2c718a1f63a69f45d1debec44a8a340c0ea79c4e9ba1d');
+INSERT INTO "audit_log" VALUES(1,1798990742,'uid 0','host','submit records for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'started',NULL,'e67810de2177434590faa5b41585434a','0x1aec5c648c8354bfcbc82ea30644ace9e9f4f3ea90c8ae9b037dabd46ca2bbb7','0x0000000000000000000000000000000000000000000000000000000000000000','0x17e7d8c798e9f96dfa7c28a523e1642fa9b22ab37def0aa0c5bf710798f801dd');
+INSERT INTO "audit_log" VALUES(2,1798990742,'uid 0','host','submit records for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'done',NULL,'8af33e40ed7c4d1da7c51a16452e1aba','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x17e7d8c798e9f96dfa7c28a523e1642fa9b22ab37def0aa0c5bf710798f801dd','0x001ddd8671b86c0e62f536931a7f361d9c3cc81bc02523c1d96dacc99e52de4c');
+INSERT INTO "audit_log" VALUES(3,1798990745,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'3db05b9890a24aa19e4e4cb5c14c9293','0x142a304f2ade22b31ff18a4b3593b6bdeb324737c77bc966cfe62cab4d35e242','0x001ddd8671b86c0e62f536931a7f361d9c3cc81bc02523c1d96dacc99e52de4c','0x1d684699b3d75dee99fc9d67759b91cd1c36450f41086db0af3c5c034376e23b');
+INSERT INTO "audit_log" VALUES(4,1798990745,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'08d3024cd5aa4c5ea195b2d3623e4acf',NULL,'0x1d684699b3d75dee99fc9d67759b91cd1c36450f41086db0af3c5c034376e23b','0x2194897255ae3a307f46bb8e461e9948c101de0e3ada08d94dadf2733f2adf6b');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -52,9 +57,9 @@ CREATE TABLE sent_notices (
 	PRIMARY KEY (digest)
 );
 CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";

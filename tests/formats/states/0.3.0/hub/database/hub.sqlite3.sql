@@ -12,7 +12,7 @@ CREATE TABLE alembic_version (
 	version_num VARCHAR(32) NOT NULL, 
 	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
 );
-INSERT INTO "alembic_version" VALUES('0113');
+INSERT INTO "alembic_version" VALUES('0114');
 CREATE TABLE alerts (
 	subject TEXT NOT NULL, 
 	message TEXT NOT NULL, 
@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798945252,'the hub',NULL,1,'545b23f390028f175e99a9405a81edad616e97c4ee7cd5a280fedbe694ae7e0b','first admin','admin',NULL,NULL,1806721252,'[]');
-INSERT INTO "api_tokens" VALUES(1798945252,'the hub',NULL,2,'55976f9a2d2df8e327f59aa1d61ec9ab9f83a31639491c8d4ebfc85fa524429f','first auditor','auditor',NULL,NULL,1806721252,'[]');
-INSERT INTO "api_tokens" VALUES(1798945252,'the hub',NULL,3,'cd649cf3e7a0264d30db15b81b26386d249af7ff6b08d81ecb1c2759636751bd','coordinator','coordinator',NULL,NULL,1806721252,'[]');
+INSERT INTO "api_tokens" VALUES(1798990691,'the hub',NULL,1,'8dccb1d3a8849df3c315a9991a74aa5e110dad3e7ae6bf2a100f8c666bc31ccd','first admin','admin',NULL,NULL,1806766691,'[]');
+INSERT INTO "api_tokens" VALUES(1798990691,'the hub',NULL,2,'a1388cc740675f7b5ceb054b9cd6a0df0a962030e160643578ac2aff3516662c','first auditor','auditor',NULL,NULL,1806766691,'[]');
+INSERT INTO "api_tokens" VALUES(1798990691,'the hub',NULL,3,'b1f5c8b0bdc63c9a6e49d2f677512ea78d260577be3c8bfc10790e66ebacf725','coordinator','coordinator',NULL,NULL,1806766691,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798945251,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'05fdc49fba6e42a987cd9f0820644050',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd72d31bca0747c24d0f9901fd80fa8f4ed1af41a7e6bd192f9d633461a7db5b3');
-INSERT INTO "audit_log" VALUES(2,1798945252,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'de550430f0b24dee9ac8bef4c1f9456e',NULL,'0xd72d31bca0747c24d0f9901fd80fa8f4ed1af41a7e6bd192f9d633461a7db5b3','0x33a829be0afcb9c31bc1cfeeaacdabaa3e7658dcb066beab7136025d08756711');
-INSERT INTO "audit_log" VALUES(3,1798945252,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'27376e7312064763960948827f467838',NULL,'0x33a829be0afcb9c31bc1cfeeaacdabaa3e7658dcb066beab7136025d08756711','0xb2e4792cb4dee43e1fd4b6e836e30770a175aaa689ced99647be66b8e443168a');
-INSERT INTO "audit_log" VALUES(4,1798945252,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'850a5080dde7488795ce82e262daa1ff',NULL,'0xb2e4792cb4dee43e1fd4b6e836e30770a175aaa689ced99647be66b8e443168a','0xdcf535d2a265d62d11cce5abc474288ba25f09f6f4593eaf0d484e89b568d2da');
-INSERT INTO "audit_log" VALUES(5,1798945253,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'00e38728a681418a9d7eeab7e5ee5652',NULL,'0xdcf535d2a265d62d11cce5abc474288ba25f09f6f4593eaf0d484e89b568d2da','0xb215b787c50aec485627b24e17ccef6f5792049986b1b6abe1062518d830ee9d');
+INSERT INTO "audit_log" VALUES(1,1798990690,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'c9a1a29dbbcf4864b8132d5c1a7f011b',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x9ab9300a196a20530b7b42091e6d796dd2cc017c5e77b5baaba05a2c69f624b1');
+INSERT INTO "audit_log" VALUES(2,1798990691,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'4e10e2336c8a46a1872cb0e00e7acdc8',NULL,'0x9ab9300a196a20530b7b42091e6d796dd2cc017c5e77b5baaba05a2c69f624b1','0x2f9b5853a9429f7a3af56865dd3734896c8f037cb7cd395b7be2e2a941ddb4fb');
+INSERT INTO "audit_log" VALUES(3,1798990691,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'ac0505ad22734abdb671b337234ec51b',NULL,'0x2f9b5853a9429f7a3af56865dd3734896c8f037cb7cd395b7be2e2a941ddb4fb','0xd0a6352549b6f9b903ff6d482c75931c6b91e7fb4c3062cb36ec87cf2e842c4e');
+INSERT INTO "audit_log" VALUES(4,1798990691,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'4d101024c08e4a2e9bf2391c2fd4baaf',NULL,'0xd0a6352549b6f9b903ff6d482c75931c6b91e7fb4c3062cb36ec87cf2e842c4e','0x27b43859e588e64e6daae7e6cbf6871a27e0d3565857a1eaa90b2047e4a6d3d4');
+INSERT INTO "audit_log" VALUES(5,1798990692,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'b418cdd57f7344c79753b4721e8dd95e',NULL,'0x27b43859e588e64e6daae7e6cbf6871a27e0d3565857a1eaa90b2047e4a6d3d4','0xfeda9720ebeb0dc1c54f025a612cfe345f3766d253c5b19f66d21ac3c953ef85');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x95c3246d965477824aef7568140e115a7f7ada24a6f65e2439a1be6ff4508a08');
-INSERT INTO "chain_blocks" VALUES(2,'0xd9c9bd0f74d4576c1bde428672fd7ffcabc6a86370a41cb94ddb8a3e2087bd0e');
-INSERT INTO "chain_blocks" VALUES(3,'0xf73c925d38fc0e44a58dcde693b0f55796dc958bc5c2f8a34953ab783f9a7749');
-INSERT INTO "chain_blocks" VALUES(4,'0x1fa7efd1dba9f40e3abdbf707dd877ca2103b49c78e63b70d66128322713ff60');
-INSERT INTO "chain_blocks" VALUES(5,'0x204bdc76eefa943ac09a7b6b12ade893aa46fbcbcef1a2230d28d2eaccc5c866');
-INSERT INTO "chain_blocks" VALUES(6,'0x69fa822b5091202584cc9a35ee03eed89df3077284652903ae034b472db2a8b0');
-INSERT INTO "chain_blocks" VALUES(7,'0x1a73131f0d63f47548e681baa31407272f5f1d4b6325249484b1cd53e356e039');
-INSERT INTO "chain_blocks" VALUES(8,'0xdd44282d04b82f5217ab8cfea68eb4a9cc3450e2fe44d602c303bc39c219036c');
+INSERT INTO "chain_blocks" VALUES(1,'0x93b764a8a1e4ceb429aff26aeb93ccd41538c5176cf0b81dfe84b61819e74ae9');
+INSERT INTO "chain_blocks" VALUES(2,'0xc981b3be935299f2255b09221874119caec4d8dee87195285c9218a18efc0ebd');
+INSERT INTO "chain_blocks" VALUES(3,'0xee97fa96a60069c052d313c98bf925d9bc5b837902096a984d3274623fd722f1');
+INSERT INTO "chain_blocks" VALUES(4,'0xc377e92d6fa87747e0d33b230bb55cd9736fadae34c73879a65a12b3399509ed');
+INSERT INTO "chain_blocks" VALUES(5,'0x79b2e1be185398d9059bbbb5f5ebc2e789a1c0eaba6bb6b5ba7b40127c9b4d07');
+INSERT INTO "chain_blocks" VALUES(6,'0x76e4fdfc853d50df2ccc2b02c78c1af149979be308975f0e519ac26b272e8c71');
+INSERT INTO "chain_blocks" VALUES(7,'0x4f8c7653442b0ceabaa431327efb8c506acbfb8bb8cf23f73613251e64eda7e7');
+INSERT INTO "chain_blocks" VALUES(8,'0xb40cb13db1e8ed32763fb7461015b0827b25ecde31d41a1265659551a7706f03');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xdd44282d04b82f5217ab8cfea68eb4a9cc3450e2fe44d602c303bc39c219036c','0x1a73131f0d63f47548e681baa31407272f5f1d4b6325249484b1cd53e356e039',1798945253,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0xb40cb13db1e8ed32763fb7461015b0827b25ecde31d41a1265659551a7706f03','0x4f8c7653442b0ceabaa431327efb8c506acbfb8bb8cf23f73613251e64eda7e7',1798990692,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0xf39f5F295D002a38cA7bd47Df8F96B8875D32744"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x94f65b226615369fA72ffd628D0Bfdd45B887fD6"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -181,19 +181,6 @@ CREATE TABLE enrolments (
 	reason VARCHAR(500), 
 	PRIMARY KEY (id)
 );
-CREATE TABLE evaluations (
-	task BIGINT NOT NULL, 
-	round BIGINT NOT NULL, 
-	name VARCHAR(100) NOT NULL, 
-	digest VARCHAR(66) NOT NULL, 
-	records BIGINT NOT NULL, 
-	correct BIGINT, 
-	loss_nats FLOAT NOT NULL, 
-	test_set_digest VARCHAR(66), 
-	strata JSON NOT NULL, 
-	metrics JSON DEFAULT '[]' NOT NULL, 
-	PRIMARY KEY (task, round, name)
-);
 CREATE TABLE event_stream (
 	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
 	created_unix_s BIGINT NOT NULL, 
@@ -203,8 +190,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798945254,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798945254,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xf39f5F295D002a38cA7bd47Df8F96B8875D32744"}');
+INSERT INTO "event_stream" VALUES(1,1798990692,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1798990692,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x94f65b226615369fA72ffd628D0Bfdd45B887fD6"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -305,16 +292,6 @@ CREATE TABLE round_aggregates (
 	digest VARCHAR(66) NOT NULL, 
 	is_announced BOOLEAN NOT NULL, 
 	PRIMARY KEY ("key")
-);
-CREATE TABLE round_traffic (
-	task BIGINT NOT NULL, 
-	round BIGINT NOT NULL, 
-	node VARCHAR(42) NOT NULL, 
-	tier VARCHAR(10) NOT NULL, 
-	activity VARCHAR(10) NOT NULL, 
-	sent_bytes BIGINT NOT NULL, 
-	received_bytes BIGINT NOT NULL, 
-	PRIMARY KEY (task, round, node, tier, activity)
 );
 CREATE TABLE rpc_endpoint_health (
 	position BIGINT NOT NULL, 
@@ -430,31 +407,6 @@ CREATE TABLE validations (
 	result TEXT NOT NULL, 
 	PRIMARY KEY (task, model_digest)
 );
-CREATE TABLE webhook_deliveries (
-	id INTEGER NOT NULL, 
-	subscription BIGINT NOT NULL, 
-	event BIGINT NOT NULL, 
-	changed_unix_s BIGINT NOT NULL, 
-	next_unix_s BIGINT NOT NULL, 
-	status VARCHAR(10) NOT NULL, 
-	attempts BIGINT NOT NULL, 
-	response_status BIGINT, 
-	error VARCHAR(300), 
-	PRIMARY KEY (id), 
-	CONSTRAINT uq_webhook_deliveries_event UNIQUE (subscription, event), 
-	FOREIGN KEY(subscription) REFERENCES webhooks (id) ON DELETE CASCADE
-);
-CREATE TABLE webhooks (
-	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
-	url VARCHAR(2000) NOT NULL, 
-	kinds JSON NOT NULL, 
-	salt BLOB NOT NULL, 
-	after_event BIGINT NOT NULL, 
-	created_unix_s BIGINT NOT NULL, 
-	node VARCHAR(42), 
-	signer VARCHAR(42), 
-	issuers JSON NOT NULL
-);
 CREATE TABLE withdrawals (
 	id INTEGER NOT NULL, 
 	node VARCHAR(42) NOT NULL, 
@@ -476,34 +428,32 @@ CREATE TABLE worker_lease (
 	PRIMARY KEY (id)
 );
 CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
-CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
-CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_evaluations_digest ON evaluations (digest);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
-CREATE INDEX ix_webhook_deliveries_due ON webhook_deliveries (status, next_unix_s);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
 INSERT INTO "sqlite_sequence" VALUES('event_stream',2);

@@ -16,7 +16,7 @@ CREATE TABLE failures (
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-03T03:00:54.473Z');
+INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-03T15:38:13.122Z');
 CREATE TABLE refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
@@ -30,15 +30,6 @@ CREATE TABLE replies (
     body TEXT NOT NULL,
     stored_at TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ', 'now')),
     PRIMARY KEY (task, round, kind, context)
-) WITHOUT ROWID;
-CREATE TABLE traffic (
-    task INTEGER NOT NULL,
-    round INTEGER NOT NULL,
-    tier TEXT NOT NULL,
-    activity TEXT NOT NULL,
-    sent_bytes INTEGER NOT NULL,
-    received_bytes INTEGER NOT NULL,
-    PRIMARY KEY (task, round, tier, activity)
 ) WITHOUT ROWID;
 COMMIT;
 PRAGMA user_version = 0;
