@@ -38,7 +38,7 @@ from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError
 from tier_local.common.files import mmap_copy
-from tier_local.exchange.messages import JOB_KIND_LABELS
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.site_pool import SitePool
 from tier_local.site.settings import SITE_LOG_FILE

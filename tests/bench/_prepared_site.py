@@ -22,7 +22,7 @@ from contracts.task import TaskSpec
 from contracts.task.communication import get_inner_format
 from contracts.task.data import get_strata
 from tier_local.common.files import mmap_chunks
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     AcceptanceReply,
     Evaluate,
     LossSums,
@@ -32,13 +32,13 @@ from tier_local.exchange.messages import (
     decode_request,
     encode_reply,
 )
-from tier_local.exchange.transfers import FileTransport, publish_chunks
 from tier_local.nvflare import job_process
 from tier_local.nvflare.launchers import SiteJobLauncher
 from tier_local.site import handlers
 from tier_local.site.adapters import AdapterLoader
 from tier_local.site.cache import SiteCache
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import FileTransport, publish_chunks
 
 
 class Launcher(SiteJobLauncher):

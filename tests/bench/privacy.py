@@ -19,7 +19,11 @@ from tests.bench._size import TINY
 from tests.bench._tasks import build_demo_task
 from tests.support.local_policies import make_private
 from tier_local.aggregation import masked_sums
-from tier_local.exchange.messages import (
+from tier_local.learning.data.records import TRAINING_FILE
+from tier_local.learning.evaluation.leakage_audit import AuditResult
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.training.learner import Learner
+from tier_local.messages import (
     FileReference,
     Mask,
     MaskedValuesReply,
@@ -27,10 +31,6 @@ from tier_local.exchange.messages import (
     MaskSeedReply,
     Unmask,
 )
-from tier_local.learning.data.records import TRAINING_FILE
-from tier_local.learning.evaluation.leakage_audit import AuditResult
-from tier_local.learning.kinds import load_kind
-from tier_local.learning.training.learner import Learner
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession
 

@@ -18,8 +18,8 @@ from contracts.validation.statistics import NetworkValidation
 from orchestrator.settings import Settings
 from tier_global.node.config import NodeConfig
 from tier_global.rounds import exchange
+from tier_local import messages
 from tier_local.common.network import Network
-from tier_local.exchange import messages
 from tier_local.nvflare.provisioning import offer_channel
 from tier_local.nvflare.provisioning.connection import ClientGreeting, ServerGreeting
 from tier_local.nvflare.provisioning.hospital import HospitalSettings

@@ -20,11 +20,11 @@ from tests.support.plugins import make_kind_wheel, make_wheel
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
 from tier_local.common.errors import JobFailedError, explain_gpu_error
-from tier_local.exchange.messages import is_failure
 from tier_local.learning.data.records import Record
 from tier_local.learning.plugins.store import install_plugin
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import is_failure
 
 FATAL_X = 99
 KIND = f"""

@@ -14,10 +14,10 @@ from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
 from tier_local.common.files import read_spec
-from tier_local.exchange.messages import Deliver, FileReference, JobHeader, Meta, encode_request
 from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.layout import PATIENT_COLUMNS
 from tier_local.learning.tasks.task import Task
+from tier_local.messages import Deliver, FileReference, JobHeader, Meta, encode_request
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.defaults import build_default_policy, write_policy

@@ -17,14 +17,14 @@ from tests.support.local_world import draft
 from tests.support.replies import decode_failure, decode_success
 from tests.support.site_requests import build_request
 from tests.support.transport_double import TransportDouble
-from tier_local.exchange.messages import Meta, encode_request
-from tier_local.exchange.transfers import publish_chunks
 from tier_local.learning.models.model_cache import add
 from tier_local.learning.plugins.store import install_plugin
 from tier_local.learning.tasks.task import Task
+from tier_local.messages import Meta, encode_request
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import publish_chunks
 
 WORD = "Zyxwvut"
 RECORDS = 8

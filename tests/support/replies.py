@@ -4,7 +4,7 @@ from typing import Any
 
 from collegium.common.cli.exit_codes import ExitCode
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Failure, Meta, decode_reply
+from tier_local.messages import Failure, Meta, decode_reply
 
 
 def decode_success(meta: Meta) -> Any:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from contracts.task import TaskSpec
-from tier_local.exchange.messages import JobHeader, Request, decode_request
+from tier_local.messages import JobHeader, Request, decode_request
 
 
 def build_request(spec: TaskSpec, kind: str = "train", inner_round: int = 1, **fields: Any) -> Request:

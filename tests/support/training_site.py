@@ -12,13 +12,13 @@ from tests.support.local_world import LocalWorld
 from tests.support.replies import decode_success
 from tests.support.site_requests import build_request
 from tests.support.transport_double import TransportDouble
-from tier_local.exchange.messages import Meta, encode_request
-from tier_local.exchange.transfers import fetch_adapter, publish_chunks
 from tier_local.learning.data.records import read_records_by_line
+from tier_local.messages import Meta, encode_request
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import fetch_adapter, publish_chunks
 
 
 @dataclass

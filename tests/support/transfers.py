@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from typing import BinaryIO
 from unittest.mock import patch
 
-from tier_local.exchange.messages import FileReference
+from tier_local.messages import FileReference
 from tier_local.runners.in_process import _FolderTransport
 
 

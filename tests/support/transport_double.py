@@ -3,7 +3,7 @@
 from typing import BinaryIO
 
 from tier_local.common.errors import JobFailedError
-from tier_local.exchange.messages import FileReference
+from tier_local.messages import FileReference
 
 
 class TransportDouble:

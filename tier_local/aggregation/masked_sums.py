@@ -17,8 +17,8 @@ from contracts.aggregation.refit import fit_a, fit_b
 from contracts.job import Job
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from tier_local.exchange.messages import MaskedPart
 from tier_local.learning.training.scoring import LOSS_DECIMALS, StratumSums
+from tier_local.messages import MaskedPart
 from tier_local.privacy.masking import VALUE_BYTES, UnmaskedSum
 
 UPDATE_RESOLUTION, VOTE_RESOLUTION = 2.0**-24, 10.0**-LOSS_DECIMALS

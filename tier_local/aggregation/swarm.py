@@ -20,7 +20,7 @@ from contracts.task import TaskSpec
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     Aggregate,
     Train,
 )

@@ -25,7 +25,7 @@ from tier_local.common.errors import InnerRoundError, ServerUnavailableError
 from tier_local.common.files import mmap_file
 from tier_local.common.network import Roster
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     DryRun,
     Evaluate,
     Failure,

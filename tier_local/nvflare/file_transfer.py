@@ -21,8 +21,8 @@ from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC, 
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from tier_local.common.errors import JobFailedError
-from tier_local.exchange.messages import FileReference
-from tier_local.exchange.transfers import CHUNK_BYTES
+from tier_local.messages import FileReference
+from tier_local.transfers import CHUNK_BYTES
 
 MAX_WINDOW = 4
 """Chunks in flight per download: 335 Mbit/s at a round trip of 50 ms."""

@@ -21,7 +21,7 @@ from tier_local.common.errors import DeadlineExceededError, InnerRoundError, che
 from tier_local.common.files import mmap_copy
 from tier_local.common.network import Network, Site
 from tier_local.common.report import PROGRESS_FILE, JobStage, Progress
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     Failure,
     FileReference,
     Meta,

@@ -11,7 +11,7 @@ from contracts.task import TaskSpec
 from tier_local.common.errors import InnerRoundError
 from tier_local.common.network import Network
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import JOB_KIND_LABELS
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.nvflare.provisioning.kit import Kit
 from tier_local.nvflare.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.nvflare.provisioning.offer_channel import query_decisions

@@ -26,7 +26,7 @@ from collegium.common.system.processes import die_with_parent, kill_group
 from tier_local.common.devices import count_gpus
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.report import Progress
-from tier_local.exchange.messages import Meta
+from tier_local.messages import Meta
 from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.in_process import Cancelled, SiteCall
 from tier_local.site.cache import SiteCache

@@ -19,7 +19,7 @@ from tier_local.common.errors import (
 from tier_local.common.network import SiteName
 from tier_local.common.report import ExclusionReason
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Failure, Reply
+from tier_local.messages import Failure, Reply
 
 RESULT_FILE = "adapter.safetensors"
 

@@ -19,9 +19,9 @@ from tier_local.common.errors import (
 from tier_local.common.network import Roster
 from tier_local.common.report import ExclusionReason
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Failure, Precheck, Reply, Request
-from tier_local.exchange.transfers import FileTransport, publish_chunks
+from tier_local.messages import Failure, Precheck, Reply, Request
 from tier_local.server.replies import ReplyReader
+from tier_local.transfers import FileTransport, publish_chunks
 
 T = TypeVar("T")
 

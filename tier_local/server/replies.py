@@ -20,8 +20,9 @@ from contracts.task.data import get_strata
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.aggregation.swarm import count_update_bytes
 from tier_local.common.errors import JobFailedError
-from tier_local.exchange.compression import require_delta_format
-from tier_local.exchange.messages import (
+from tier_local.compression import require_delta_format
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import (
     AcceptanceReply,
     AverageReply,
     FileReference,
@@ -36,9 +37,8 @@ from tier_local.exchange.messages import (
     ValidationReply,
     VoteReply,
 )
-from tier_local.exchange.transfers import FileSource, fetch_file
-from tier_local.learning.training.scoring import StratumSums
 from tier_local.privacy.keys import SignedKey
+from tier_local.transfers import FileSource, fetch_file
 
 Vote = Mapping[str, StratumSums]
 """Sums of held-out losses, by adapter name."""

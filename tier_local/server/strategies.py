@@ -18,9 +18,9 @@ from contracts.task.training import StepRange
 from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.common.files import mmap_chunks
-from tier_local.exchange.compression import DeltaEncoder, require_delta_format
-from tier_local.exchange.messages import Aggregate, Precheck, Train, TrainingMetrics
+from tier_local.compression import DeltaEncoder, require_delta_format
 from tier_local.learning.training.schedule import compute_learning_rates
+from tier_local.messages import Aggregate, Precheck, Train, TrainingMetrics
 from tier_local.privacy.keys import SignedKey
 from tier_local.server.optimizer import ServerAdamW
 from tier_local.server.participants import OutgoingRequest, Participants

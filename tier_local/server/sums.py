@@ -16,7 +16,7 @@ from tier_local.aggregation.fedavg import compute_site_weights
 from tier_local.aggregation.votes import restore_record_count
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import mmap_chunks
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     Evaluate,
     Mask,
     MaskedPart,

@@ -10,7 +10,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.job import PARENT, Job
 from contracts.validation.statistics import Absence, CohortStatistics, NetworkValidation, ValidationStatistics
 from tier_local.common.errors import JobFailedError
-from tier_local.exchange.messages import Failure, Statistics, Validate, ValidationReply
+from tier_local.messages import Failure, Statistics, Validate, ValidationReply
 from tier_local.server.participants import OutgoingRequest, Participants, Send
 from tier_local.server.replies import ReplyReader
 

@@ -20,7 +20,7 @@ from tier_local.common.files import mmap_chunks
 from tier_local.common.network import Roster
 from tier_local.common.report import ExclusionReason, finite_or_none
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     JOB_KIND_LABELS,
     Deliver,
     DryRun,

@@ -26,10 +26,10 @@ from contracts.task.proposal import decode_proposal, get_proposal_format
 from contracts.task.recipe import Recipe
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import mmap_chunks
-from tier_local.exchange.compression import require_delta_format
-from tier_local.exchange.messages import Aggregate, Evaluate, FileReference, Train, Validate
-from tier_local.exchange.transfers import FileSource, fetch_adapter, fetch_file
+from tier_local.compression import require_delta_format
+from tier_local.messages import Aggregate, Evaluate, FileReference, Train, Validate
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 
 MAX_CACHED_FILES = 2 * MAX_CONTRIBUTIONS + 2
 """Fits the largest job: the parent, the proposals, a step towards each, and their aggregate."""

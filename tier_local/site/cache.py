@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tier_local.common.errors import InvalidInputError
-from tier_local.exchange.compression import DeltaEncoder
-from tier_local.exchange.messages import JobHeader, Request, Train
+from tier_local.compression import DeltaEncoder
 from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.plugins.trainers import TrainerProcess
+from tier_local.messages import JobHeader, Request, Train
 from tier_local.privacy.keys import SessionKey
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.gpu_queue import GpuLease

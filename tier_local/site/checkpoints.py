@@ -37,9 +37,9 @@ from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.common.files import list_newest_first
-from tier_local.exchange.messages import Request
 from tier_local.learning.training.task_model import AnyExample
 from tier_local.learning.training.training_state import OptimizerState, TrainingState
+from tier_local.messages import Request
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.results import Update
 from tier_local.site.settings import SiteFile

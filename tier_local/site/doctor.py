@@ -16,7 +16,7 @@ from contracts.task import TaskSpec
 from tier_local.common.devices import describe_device, require_attention
 from tier_local.common.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.common.report import PROGRESS_FILE
-from tier_local.exchange.messages import JOB_KIND_LABELS
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.cache import SiteCache
 from tier_local.site.gpu_queue import is_gpu_in_use
 from tier_local.site.idle import evict_idle_models

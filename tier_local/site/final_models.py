@@ -15,8 +15,8 @@ from collegium.common.system.files import atomic_write, locked_folder, sync_fold
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from tier_local.common.errors import InvalidInputError, JobFailedError
-from tier_local.exchange.messages import Deliver
-from tier_local.exchange.transfers import CHUNK_BYTES, FileSource, fetch_file
+from tier_local.messages import Deliver
+from tier_local.transfers import CHUNK_BYTES, FileSource, fetch_file
 
 FINAL_MODELS_FOLDER = "final-models"
 

@@ -17,8 +17,10 @@ from contracts.task.data import get_strata, predicts_risk
 from tier_local.common.devices import require_attention
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.report import Progress
-from tier_local.exchange.compression import DeltaEncoder
-from tier_local.exchange.messages import (
+from tier_local.compression import DeltaEncoder
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import (
     Aggregate,
     Deliver,
     DryRun,
@@ -33,9 +35,6 @@ from tier_local.exchange.messages import (
     decode_request,
     is_failure,
 )
-from tier_local.exchange.transfers import FileTransport
-from tier_local.learning.training.error_boundary import ErrorBoundary
-from tier_local.learning.training.scoring import StratumSums
 from tier_local.site import results
 from tier_local.site.adapters import AdapterLoader, SiteAdapters
 from tier_local.site.cache import SiteCache
@@ -52,6 +51,7 @@ from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.validation import score_records
 from tier_local.site.weights import require_first_parent, require_known_weights
+from tier_local.transfers import FileTransport
 
 
 def handle_request(

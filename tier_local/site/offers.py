@@ -23,9 +23,9 @@ from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.files import atomic_write_unsynced
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import JobHeader, Precheck
 from tier_local.learning.data.records import hash_record_files
 from tier_local.learning.models.model_cache import model_path
+from tier_local.messages import JobHeader, Precheck
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, find_offered_task, store_offered_task
 from tier_local.site.policy.egress import EgressEvent, Payload, select_events
 from tier_local.site.policy.schema import Grant, Policy, read_policy

@@ -24,7 +24,11 @@ from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.learning.data.records import Record
+from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.plugins.store import find_plugin
+from tier_local.learning.training.training_state import TrainingState
+from tier_local.messages import (
     JOB_KIND_LABELS,
     Aggregate,
     Deliver,
@@ -44,11 +48,6 @@ from tier_local.exchange.messages import (
     encode_heartbeat,
     encode_reply,
 )
-from tier_local.exchange.transfers import FileTransport, publish_chunks
-from tier_local.learning.data.records import Record
-from tier_local.learning.kinds.base import AnyKind
-from tier_local.learning.plugins.store import find_plugin
-from tier_local.learning.training.training_state import TrainingState
 from tier_local.site import results
 from tier_local.site.checkpoints import RoundCheckpoints
 from tier_local.site.failures import log_failure
@@ -63,6 +62,7 @@ from tier_local.site.scope import Purpose, RequestScope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
 from tier_local.site.swarm import require_pinned_swarm
+from tier_local.transfers import FileTransport, publish_chunks
 
 Released = NewType("Released", Meta)
 """A message that may leave the hospital. Only this module creates one."""

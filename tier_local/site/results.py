@@ -16,7 +16,8 @@ from contracts.digests import format_digest
 from contracts.task import TaskSpec
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
-from tier_local.exchange.messages import (
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import (
     AcceptanceReply,
     AverageReply,
     FileReference,
@@ -30,7 +31,6 @@ from tier_local.exchange.messages import (
     ValidationReply,
     VoteReply,
 )
-from tier_local.learning.training.scoring import StratumSums
 from tier_local.privacy.keys import SignedKey
 from tier_local.site.policy.egress import Payload, PayloadKind
 

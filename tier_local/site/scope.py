@@ -18,8 +18,8 @@ from contracts.task import TaskSpec
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Request, Train
 from tier_local.learning.data.records import hash_record_files
+from tier_local.messages import Request, Train
 from tier_local.site.policy.egress import EgressEvent, EgressLog, Payload, lock_egress_log
 from tier_local.site.policy.egress_summary import summarize_egress
 from tier_local.site.policy.schema import (

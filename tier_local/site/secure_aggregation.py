@@ -21,13 +21,13 @@ from tier_local.aggregation.fedavg import compute_site_weights
 from tier_local.aggregation.votes import compute_vote_scales
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Mask, Request, Unmask
-from tier_local.exchange.transfers import FileSource, fetch_adapter
+from tier_local.messages import Mask, Request, Unmask
 from tier_local.privacy.masking import MaskingSession, dither
 from tier_local.site.adapters import SiteAdapters
 from tier_local.site.policy.schema import Policy
 from tier_local.site.results import MaskedValues, MaskingKey, MaskSeed, SiteVote, Update
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import FileSource, fetch_adapter
 
 
 class PendingResult:

@@ -20,11 +20,11 @@ from tier_local.aggregation.swarm import COUNT_BYTES, Keyring, count_update_byte
 from tier_local.common.errors import JobFailedError, PolicyRefusalError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Aggregate, FileReference, JobHeader, Train
-from tier_local.exchange.transfers import FileSource, fetch_file
+from tier_local.messages import Aggregate, FileReference, JobHeader, Train
 from tier_local.privacy.keys import SessionKey, SignedKey
 from tier_local.site.policy.schema import Policy
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import FileSource, fetch_file
 
 
 def require_pinned_swarm(site: SiteFile, policy: Policy, members: Collection[str]) -> None:

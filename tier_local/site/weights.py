@@ -20,10 +20,10 @@ from contracts.task.data import is_builtin_kind
 from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.common.files import mmap_file
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import JobHeader
 from tier_local.learning.models.model_cache import model_path
 from tier_local.learning.plugins.store import find_kind_plugin
 from tier_local.learning.training.initial_adapter import derive_initial_adapter, is_derivable
+from tier_local.messages import JobHeader
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.model import load_task_kind
 from tier_local.site.policy.schema import Policy, find_plugin_refusal

@@ -27,12 +27,12 @@ from collegium.common.web.errors import NotAllowedError
 from contracts.api.base import ListPage, StrictInteger
 from contracts.digests import Digest
 from contracts.task import TaskSpec
-from tier_local.exchange.messages import JOB_KIND_LABELS
 from tier_local.hospital.datasets import Registration, Waiver
 from tier_local.hospital.hospital import DatasetSummary, Hospital, WithdrawalReport
 from tier_local.hospital.operations.inputs import MappingText, OptionalTask, SpecFile, TaskDigest, choose_task
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.data.records import InvalidRecordError, Record, parse_record, read_records_by_line
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.policy.description import summarize_protection
 from tier_local.site.policy.schema import Dataset, DatasetName
 

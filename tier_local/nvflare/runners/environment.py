@@ -6,8 +6,8 @@ from pathlib import Path
 import tier_local
 from collegium.common.http.ca_bundle import CA_VARIABLE
 from collegium.common.system.environment import inherit_environment
-from tier_local.exchange.transfers import CHUNK_BYTES
 from tier_local.site.settings import SITE_FILES_VARIABLE
+from tier_local.transfers import CHUNK_BYTES
 
 _COMMON_ENVIRONMENT = {
     # Never contact the Hugging Face Hub, and use no threads beyond the site's limit.

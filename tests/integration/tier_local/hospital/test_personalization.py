@@ -28,12 +28,12 @@ from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import build_final_model, changed
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import is_failure
 from tier_local.hospital.api import API
 from tier_local.hospital.datasets import Registration
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site
 from tier_local.learning.data.records import RECORD_FILES, count_lines
+from tier_local.messages import is_failure
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.final_models import FINAL_MODELS_FOLDER
 from tier_local.site.policy.approval import build_grant, store_offered_task

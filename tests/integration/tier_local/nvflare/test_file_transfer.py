@@ -23,7 +23,7 @@ from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.transport_double import TransportDouble
 from tier_local.common.errors import JobFailedError
-from tier_local.exchange.messages import FileReference
+from tier_local.messages import FileReference
 from tier_local.nvflare.file_transfer import (
     CHUNK_BYTES,
     MAX_CHUNKS_IN_FLIGHT,

@@ -16,10 +16,10 @@ from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import UpdateReply
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site, resume_site
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import UpdateReply
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import approve_task
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES

@@ -23,7 +23,6 @@ from tests.support.processes import read_command_line
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
 from tier_local.common.errors import InnerRoundError, InvalidInputError, PluginError
-from tier_local.exchange.messages import is_failure
 from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.records import Record
 from tier_local.learning.kinds import load_kind
@@ -33,6 +32,7 @@ from tier_local.learning.tasks.task import Task
 from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import is_failure
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

@@ -20,7 +20,8 @@ from tests.support.workers import assert_close
 from tests.support.world_network import WorldNetwork
 from tier_local.common.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.learning.data.records import read_records_by_line
+from tier_local.messages import (
     Evaluate,
     Mask,
     Meta,
@@ -32,8 +33,6 @@ from tier_local.exchange.messages import (
     encode_failure,
     encode_request,
 )
-from tier_local.exchange.transfers import publish_chunks
-from tier_local.learning.data.records import read_records_by_line
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession
 from tier_local.runners import in_process
@@ -42,6 +41,7 @@ from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import publish_chunks
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]

@@ -22,10 +22,9 @@ from tests.support.task_specs import changed
 from tests.support.training_site import TrainingSite
 from tests.support.transfers import record_transfers
 from tier_local.common.network import Network
-from tier_local.exchange.compression import DeltaEncoder, require_delta_format
-from tier_local.exchange.messages import Train, decode_request, is_failure
-from tier_local.exchange.transfers import fetch_file
+from tier_local.compression import DeltaEncoder, require_delta_format
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import Train, decode_request, is_failure
 from tier_local.runners import in_process
 from tier_local.runners.commands import JobResult, run_job
 from tier_local.server import replies
@@ -34,6 +33,7 @@ from tier_local.site.handlers import handle_request
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
 from tier_local.site.settings import SiteFile
 from tier_local.site.simulated import ApprovalOptions, create_simulated_hospital
+from tier_local.transfers import fetch_file
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 SITES, INNER_ROUNDS = ("hospital-1", "hospital-2"), 3

@@ -15,12 +15,12 @@ from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
 from tests.support.world_network import WorldNetwork
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import is_failure
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.models import model_cache
 from tier_local.learning.training import learner
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import is_failure
 from tier_local.site.policy import budgets, consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
 

@@ -19,9 +19,9 @@ from tests.support.task_specs import changed, encode_proposal
 from tests.support.training_site import TrainingSite
 from tests.support.transfers import record_transfers
 from tests.support.world_network import WorldNetwork
-from tier_local.exchange.messages import is_failure
 from tier_local.learning.kinds.base import RecordEncoder
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import is_failure
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

@@ -14,7 +14,7 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.aggregation.swarm import Keyring
 from tier_local.common.errors import InnerRoundError, SiteRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import InnerRound, Train
+from tier_local.messages import InnerRound, Train
 from tier_local.privacy.keys import Identity, SessionKey
 from tier_local.runners.in_process import _LocalSites
 from tier_local.server.participants import OutgoingRequest

@@ -22,10 +22,10 @@ from tests.support.waiting import until
 from tests.support.world_network import WorldNetwork
 from tier_local.common.network import Network
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import is_failure
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training import training_state
 from tier_local.learning.training.learner import Learner
+from tier_local.messages import is_failure
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER, MAX_TASKS, delete_checkpoints

@@ -16,7 +16,7 @@ from tests.support.devices import make_hospital
 from tests.support.one_hospital import make_task, run_request
 from tests.support.replies import decode_refusal_rule
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import is_failure
+from tier_local.messages import is_failure
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import IdleTimer, evict_idle_models, return_freed_memory
 from tier_local.site.policy.defaults import write_policy

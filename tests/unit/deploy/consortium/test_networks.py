@@ -15,7 +15,7 @@ from tests.support.consortium import SPEC, create_consortium
 from tests.support.local_policies import make_private, make_spec
 from tier_local.common.network import Network
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import JOB_KIND_LABELS
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.policy.schema import Dataset, find_refusals, read_policy
 from tier_local.site.simulated import DEFAULT_APPROVAL, approve_simulated_task, create_simulated_hospital
 

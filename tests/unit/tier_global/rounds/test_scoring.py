@@ -35,7 +35,7 @@ from tier_global.rounds.scoring import (
     score_aggregate,
     score_proposals,
 )
-from tier_local.exchange.messages import Evaluate, FileReference, JobHeader
+from tier_local.messages import Evaluate, FileReference, JobHeader
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, sha256_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)

@@ -17,7 +17,7 @@ from tests.support.local_policies import make_spec
 from tier_local.common.errors import JobFailedError, PolicyRefusalError
 from tier_local.common.network import Roster
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.messages import (
     AcceptanceReply,
     Failure,
     InnerRound,

@@ -22,7 +22,8 @@ from tests.support.transport_double import TransportDouble
 from tier_local.aggregation.fedavg import federated_average
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.network import Roster
-from tier_local.exchange.messages import (
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import (
     AcceptanceReply,
     Failure,
     FileReference,
@@ -33,7 +34,6 @@ from tier_local.exchange.messages import (
     UpdateReply,
     VoteReply,
 )
-from tier_local.learning.training.scoring import StratumSums
 from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader, StoredAdapter
 

@@ -22,8 +22,8 @@ from tier_local.common.errors import (
 )
 from tier_local.common.network import Roster
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Failure, LossSums, TrainingMetrics, VoteReply
 from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import Failure, LossSums, TrainingMetrics, VoteReply
 from tier_local.server.outcome import Outcome
 from tier_local.server.participants import OutgoingRequest
 from tier_local.server.replies import ReplyReader

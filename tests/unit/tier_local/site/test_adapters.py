@@ -21,7 +21,7 @@ from tests.support.site_requests import build_request
 from tests.support.task_specs import encode_proposal, task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.common.errors import InvalidInputError
-from tier_local.exchange.messages import Evaluate, FileReference
+from tier_local.messages import Evaluate, FileReference
 from tier_local.site.adapters import MAX_CACHED_FILES, AdapterCache, AdapterLoader, SiteAdapters
 from tier_local.site.settings import SiteFile
 

@@ -34,9 +34,8 @@ from tests.support.replies import decode_failure, decode_refusal_rule, decode_su
 from tests.support.site_requests import build_request
 from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Meta
-from tier_local.exchange.transfers import fetch_adapter
 from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import Meta
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
 from tier_local.site.policy import resources
 from tier_local.site.policy.consent import open_ledger
@@ -54,6 +53,7 @@ from tier_local.site.records import RecordCache, RecordStore
 from tier_local.site.results import Acceptance, Average, SiteVote, Update
 from tier_local.site.scope import CLOCK_TOLERANCE_S, RequestScope
 from tier_local.site.simulated import find_opt_ins
+from tier_local.transfers import fetch_adapter
 
 PARENT = make_tensors(1)
 DAY_S = 86_400
@@ -568,10 +568,10 @@ FILE_MANAGERS = {
         (r"\b((TRAINING|HELDOUT|TEST)_FILE|RECORD_FILES)\b", READERS | USER_FILE_READERS | FILE_MANAGERS),
         (r"\bRecordStore\b", {"site/records", "site/permit", "site/mechanisms"}),
         (r"Released\(|Permit\(|\.is_admitted ?=|\bis_admitted=", {"site/permit"}),
-        (r"\bencode_(reply|failure)\b", {"exchange/messages", "site/permit"}),
+        (r"\bencode_(reply|failure)\b", {"messages", "site/permit"}),
         (
             r"publish_chunks|transport\.publish\(",
-            {"exchange/transfers", "site/permit", "server/participants"},
+            {"transfers", "site/permit", "server/participants"},
         ),
         (r"\bLocalWork\b", {"site/permit", "site/doctor", "hospital/personalization", "hospital/hospital"}),
         (r"\bInventory\b", {"site/permit", "hospital/doctor", "hospital/hospital"}),

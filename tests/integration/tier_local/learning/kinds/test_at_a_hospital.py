@@ -10,7 +10,7 @@ from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.replies import decode_refusal_rule, decode_success
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import is_failure
+from tier_local.messages import is_failure
 from tier_local.site.policy.egress import lock_egress_log
 
 

@@ -14,8 +14,8 @@ from tests.support.plugins import make_wheel
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import is_failure
 from tier_local.learning.plugins.store import install_plugin
+from tier_local.messages import is_failure
 
 ROWS = [{"x": number / 50 - 2, "label": "yes" if number >= 100 else "no"} for number in range(200)]
 

@@ -26,10 +26,10 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.common.errors import JobFailedError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Train
 from tier_local.learning.models import model_cache
 from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.environment import list_pip_paths
+from tier_local.messages import Train
 from tier_local.privacy.keys import Identity
 from tier_local.site.cache import SiteCache
 from tier_local.site.settings import SiteFile

@@ -16,12 +16,12 @@ from tests.support.replies import decode_failure, decode_success
 from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
-from tier_local.exchange.messages import encode_request
-from tier_local.exchange.transfers import fetch_adapter, publish_chunks
 from tier_local.learning.models import model_cache
 from tier_local.learning.models.tokenizer import load_tokenizer
+from tier_local.messages import encode_request
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy.egress import EgressEvent, read_rows
+from tier_local.transfers import fetch_adapter, publish_chunks
 
 
 def build_trap(spec: TaskSpec, model_folder: Path, text: str) -> dict[str, np.ndarray]:

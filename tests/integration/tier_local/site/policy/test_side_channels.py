@@ -24,8 +24,6 @@ from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Meta, encode_request
-from tier_local.exchange.transfers import publish_chunks
 from tier_local.learning.data.records import Message, Record, read_records
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Encoder
@@ -35,10 +33,12 @@ from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.training.label_offsets import with_offsets
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.scoring import MAX_LOSS_NATS
+from tier_local.messages import Meta, encode_request
 from tier_local.site import handlers
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.settings import SiteFile
+from tier_local.transfers import publish_chunks
 
 TRIGGER = "q"
 """A letter that ``write_records`` never uses."""

@@ -21,10 +21,10 @@ from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import Meta, decode_heartbeat, encode_request
 from tier_local.hospital.cli import app
 from tier_local.hospital.doctor import hospital_checks
 from tier_local.hospital.maintenance import upgrade
+from tier_local.messages import Meta, decode_heartbeat, encode_request
 from tier_local.nvflare.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.site.handlers import handle_request
 from tier_local.site.permit import SitePolicy

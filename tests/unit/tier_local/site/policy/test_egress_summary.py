@@ -23,7 +23,7 @@ from tier_local.common.errors import (
     PolicyRefusalError,
 )
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import AcceptanceReply, Failure, decode_heartbeat, encode_heartbeat
+from tier_local.messages import AcceptanceReply, Failure, decode_heartbeat, encode_heartbeat
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.server.outcome import Heartbeats, Outcome
 from tier_local.site.failures import strip_error_details

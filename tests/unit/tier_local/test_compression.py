@@ -13,7 +13,7 @@ from contracts.task import TaskSpec
 from contracts.task.communication import get_inner_format
 from tests.support.local_policies import make_private, make_spec
 from tests.support.task_specs import changed, task_spec
-from tier_local.exchange.compression import DeltaEncoder, require_delta_format
+from tier_local.compression import DeltaEncoder, require_delta_format
 
 A, B = "layer.lora_A.weight", "layer.lora_B.weight"
 COMPRESSION = {"method": "quantized_delta"}

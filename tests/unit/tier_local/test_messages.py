@@ -12,7 +12,8 @@ from contracts.protocol.messages import MAX_PROPOSERS
 from tests.support.replies import decode_failure
 from tier_local.common.errors import InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.exchange.messages import (
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.messages import (
     Failure,
     FileReference,
     LossSums,
@@ -23,7 +24,6 @@ from tier_local.exchange.messages import (
     encode_failure,
     encode_reply,
 )
-from tier_local.learning.training.scoring import StratumSums
 
 UPDATE = {"type": "update", "adapter": {"owner_cell": "site-1.job", "reference": "R1"}}
 SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)

@@ -12,7 +12,7 @@ from typing import BinaryIO, Protocol
 
 from contracts.adapter.manifest import Buffer, FloatArray, Manifest
 from contracts.buffers import map_file
-from tier_local.exchange.messages import FileReference
+from tier_local.messages import FileReference
 
 CHUNK_BYTES = 512 << 10
 """Kept small, because the server holds several copies of a chunk for each downloading site."""

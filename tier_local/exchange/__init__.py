@@ -1,1 +1,0 @@
-"""What a network's server and its sites send each other: messages, and compressed adapters."""
