@@ -1,4 +1,4 @@
-"""What commands need to run a job at the hospitals, and the process of the network's NVFlare server."""
+"""Helpers for commands that run a job at the hospitals, and the NVFlare server's entry point."""
 
 import os
 import re

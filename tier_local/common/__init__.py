@@ -1,1 +1,1 @@
-"""What every part of the local tier uses: errors, files, devices and a network's configuration."""
+"""Shared modules of the local tier: errors, files, devices and a network's configuration."""

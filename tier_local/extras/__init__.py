@@ -1,4 +1,4 @@
-"""What LoRA on a language model does not need: other kinds of task, exams, FLock, scripts and tracking.
+"""Features beyond LoRA on a language model: other kinds of task, exams, FLock, scripts and tracking.
 
 The rest of the tier reaches this package only at the few places that `pyproject.toml` lists.
 """

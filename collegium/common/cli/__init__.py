@@ -1,1 +1,1 @@
-"""What all commands share: output, errors, exit codes and common options."""
+"""Shared parts of the commands: output, errors, exit codes and common options."""

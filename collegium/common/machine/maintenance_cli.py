@@ -46,7 +46,7 @@ class InitOptions:
 
 
 class RoleMaintenance(Protocol):
-    """What the commands need from a role. Lines that a method returns or yields are for the operator."""
+    """A role's maintenance steps. Lines that a method returns or yields are for the operator."""
 
     @property
     def units(self) -> Sequence[str]:

@@ -1,4 +1,4 @@
-"""How ``stop`` finds and stops what ``start`` has started.
+"""Finding and stopping the services that ``start`` has started.
 
 There is no PID file, whose number could be stale or forged. Instead, ``start`` gives its process a name such
 as `node@3fa9c1`, and a process can rename only itself.

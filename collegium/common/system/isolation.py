@@ -80,7 +80,7 @@ class Spawn:
     environment: Mapping[str, str] | None = None
     """The complete environment; None inherits this process's."""
     sandbox: Sandbox | None = None
-    """What it may access besides its `TMPDIR`."""
+    """The process's sandbox profile. It may always access its `TMPDIR`."""
     output: IO[bytes] | None = None
     """Receives its stdout and stderr; None inherits this process's."""
 

@@ -32,7 +32,7 @@ def _read_token(file: Path) -> str:
 
 @dataclass(frozen=True)
 class MessageRelay:
-    """How a signed message gets onto the chain. By default the node signs in to the hub, which relays it."""
+    """Options for sending a signed message to the chain. By default, the hub relays it."""
 
     payer_key: Annotated[SigningKey | None, PAYER_KEY] = None
     hub_token: Annotated[

@@ -40,7 +40,7 @@ PluginDigest = Annotated[Digest, InUrl("The digest of the plugin's wheel.")]
 
 @dataclass(frozen=True)
 class GrantChoices:
-    """What an approval grants."""
+    """Options of a task's approval."""
 
     dataset: Annotated[
         DatasetName | None,
