@@ -17,6 +17,8 @@ from hypothesis import HealthCheck, settings
 from tests.suites import BATCHES, find_batch
 
 if TYPE_CHECKING:
+    from socket import socket
+
     from tests.support.dashboard_scenario import Scenario
     from tests.support.databases import Databases
     from tests.support.postgresql import PostgresqlServer
@@ -199,6 +201,28 @@ def namespaces() -> None:
 
     if (reason := unavailable_reason()) is not None:
         pytest.skip(reason)
+
+
+@pytest.fixture(scope="session")
+def _fork_server() -> Iterator["socket"]:
+    """The connection to a fork server that has imported the services and PyTorch, switched off."""
+    from collegium.common.system import forking
+    from deploy.consortium.deployed.preload import list_modules
+
+    with forking.fork_server(list_modules(trains=True), os.environ):
+        connection, forking._server = forking._server, None
+        yield connection
+
+
+@pytest.fixture(scope="module")
+def forks(_fork_server: "socket") -> Iterator[None]:
+    """Make `forking.popen` fork during a module's tests, as it does in a simulation.
+
+    A process that trains otherwise spends ten seconds on its imports.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("collegium.common.system.forking._server", _fork_server)
+        yield
 
 
 @pytest.fixture
