@@ -1,4 +1,4 @@
-"""Real Flower daemons on free ports, each in its own process group."""
+"""Real Flower daemons on free ports, each in its own process group; forked with the `forks` fixture."""
 
 import os
 import socket
@@ -7,13 +7,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import httpx
 import psutil
 
+from collegium.common.system import forking
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns
@@ -24,7 +25,6 @@ from tests.support.programs import require_program
 from tier_global.flower.bundle import APP_FOLDER
 
 BINARIES = Path(sys.executable).parent
-PLAIN_SUPERLINK = Path(__file__).with_name("plain_superlink.py")
 START_TIMEOUT_S = 120.0
 RUN_TIMEOUT_S = 240.0
 SUPERLINK = "superlink"
@@ -93,11 +93,11 @@ class FlowerRig:
 
     def start_superlink(self) -> None:
         """Start or restart the SuperLink, and wait until it responds."""
-        program = (PLAIN_SUPERLINK,) if self.plain_superlink else ("-m", "tier_global.flower.superlink")
+        module = "tests.support.plain_superlink" if self.plain_superlink else "tier_global.flower.superlink"
         self._start(
             SUPERLINK,
             [
-                *(sys.executable, "-P", *program),
+                *(sys.executable, "-P", "-m", module),
                 *("--disable-runtime-dependency-installation", *self._link_options()),
                 *("--host", "127.0.0.1", "--port", str(self.port), *self.superlink_options),
             ],
@@ -213,15 +213,14 @@ class FlowerRig:
     def _start(self, name: str, command: Sequence[str | Path], environment: dict[str, str]) -> None:
         home = self.folder / f"{name}-home"
         home.mkdir(exist_ok=True)
-        with (self.folder / f"{name}.log").open("ab") as log:
-            self.daemons[name] = subprocess.Popen(
-                command,
+        with (self.folder / f"{name}.log").open("ab") as log, chdir(self.folder):
+            self.daemons[name] = forking.popen(
+                list(map(str, command)),
                 env=_environment(home) | environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                cwd=self.folder,
             )
 
     def _link_options(self) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Flower's own SuperLink, which runs any app: ``python plain_superlink.py OPTIONS``.
+"""Flower's own SuperLink, which runs any app: ``python -m tests.support.plain_superlink OPTIONS``.
 
 Only one timeout differs from ``flower-superlink``. Flower starts a new interpreter for each run, and takes
 the run back unless that process reports within 30 seconds. While the test suite loads the machine, the
