@@ -8,7 +8,7 @@ import socket
 import subprocess
 import zipfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,11 +16,11 @@ from typing import Any
 import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from collegium.common.system.forking import fork_server
+from collegium.common.system import forking
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
-from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
+from tests.support.local_world import COMMAND, LocalWorld
 from tests.support.processes import read_command_line
 from tier_local.common.report import Progress
 from tier_local.nvflare.admin_session import admin_session
@@ -96,13 +96,11 @@ class Federation:
             session.close()
 
     def start(self, name: str) -> None:
-        """Serve one kit."""
+        """Serve one kit, as a fork if the test's module uses the fixture `forks`."""
         kit = self.kits[name]
-        self.processes[name] = subprocess.Popen(
-            [*COMMAND, "serve", "--kit", str(kit.folder), "--exit-with-parent", str(os.getpid())],
-            cwd=REPOSITORY,
-            stderr=(kit.folder / "serve.log").open("ab"),
-        )
+        command = [*COMMAND, "serve", "--kit", str(kit.folder), "--exit-with-parent", str(os.getpid())]
+        with (kit.folder / "serve.log").open("ab") as log:
+            self.processes[name] = forking.popen(command, stderr=log)
 
     def connection_count(self, site: str) -> int:
         """Return how many times the server has accepted a site."""
@@ -215,7 +213,7 @@ def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
 @contextmanager
 def shared_nvflare_imports() -> Iterator[None]:
     """Fork the block's `nvflare` commands from one server, which saves about a second for each."""
-    with fork_server(["nvflare.cli"], os.environ):
+    with nullcontext() if forking._server else forking.fork_server(["nvflare.cli"], os.environ):
         yield
 
 

@@ -5,11 +5,12 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from collegium.common.system import forking
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
@@ -17,7 +18,7 @@ from tests.support.paths import REPOSITORY
 from tier_local.learning.models.model_cache import add
 from tier_local.learning.tasks.task import Task
 
-COMMAND = (sys.executable, "-m", "tier_local")
+COMMAND = (sys.executable, "-P", "-m", "tier_local")
 JOB_COMMAND = (sys.executable, "-P", str(Path(__file__).with_name("job_commands.py")))
 LABELS = "ab"
 _LETTER_OF_LABEL = {"a": "x", "b": "y"}
@@ -129,18 +130,26 @@ def write_records(file: Path, count: int, generator: random.Random) -> None:
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run a command to its end."""
-    return subprocess.run(
-        [*JOB_COMMAND, *arguments], cwd=REPOSITORY, capture_output=True, text=True, check=False
-    )
+    """Run a job to its end."""
+    with _popen(arguments, {}, stdout=subprocess.PIPE) as process:
+        try:
+            stdout, stderr = process.communicate()
+        finally:
+            process.kill()
+    return subprocess.CompletedProcess(process.args, process.returncode, stdout, stderr)
 
 
 def start(arguments: Sequence[str], **environment: str) -> subprocess.Popen[str]:
-    """Start a command with additional environment variables."""
-    return subprocess.Popen(
-        [*JOB_COMMAND, *arguments],
-        cwd=REPOSITORY,
+    """Start a job with additional environment variables."""
+    return _popen(arguments, environment)
+
+
+def _popen(arguments: Sequence[str], environment: Mapping[str, str], **options: Any) -> Any:
+    """Start a job, as a fork if the test's module uses the fixture `forks`."""
+    return forking.popen(
+        [sys.executable, "-P", "-m", "tests.support.job_commands", *arguments],
         stderr=subprocess.PIPE,
         text=True,
-        env=os.environ | environment,
+        env={**os.environ, "PYTHONPATH": str(REPOSITORY), **environment},
+        **options,
     )

@@ -16,7 +16,7 @@ from tests.support.task_specs import changed
 from tests.support.workers import assert_close, wait_until
 from tests.support.world_network import WorldNetwork
 
-pytestmark = [pytest.mark.slow, pytest.mark.fault, pytest.mark.usefixtures("no_memory_limit")]
+pytestmark = [pytest.mark.slow, pytest.mark.fault, pytest.mark.usefixtures("forks", "no_memory_limit")]
 SITES = *SURVIVORS, VICTIM = tuple(f"hospital-{number}" for number in (1, 2, 3, 4))
 
 
