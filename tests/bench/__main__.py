@@ -11,6 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 import tests.bench
+from collegium.common.system import forking
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 
@@ -69,4 +70,6 @@ def _run(name: str, output: Path) -> bool:
 
 
 if __name__ == "__main__":
+    # This has an effect only under `test_tiny_forms`, so a measured run never forks its processes.
+    forking.keep_fork_server()
     sys.exit(main())

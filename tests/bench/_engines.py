@@ -10,11 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from collegium.common.system import forking
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
 from deploy.demo.report import DemoReport
 from tests.bench._engine_job import FOLDER_VARIABLE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
+from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, add_model, make_scratch_folder
 from tests.support.paths import REPOSITORY
 from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
@@ -55,7 +57,7 @@ def run_flower(mode: Literal["simulated", "deployed"], task: Task) -> FlowerRun:
             folder=task.folder,
             model_cache=task.model_cache,
             terms=task.term_overrides,
-            clients=len(select_clients(task, 1)),
+            clients=1 if TINY else len(select_clients(task, 1)),
         ).write(work)
         start_s = time.monotonic()
         run_process(
@@ -69,7 +71,8 @@ def run_demo(folder: Path | None = None) -> DemoReport:
     """Run `collegium demo`, by default in a new folder."""
     layout = RunLayout(folder or make_scratch_folder() / "demo")
     options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={add_model()}"]
-    run_process([str(BIN / "collegium"), "demo", *options])
+    program = [sys.executable, "-m", "tests.bench._small_demo"] if TINY else [str(BIN / "collegium")]
+    run_process([*program, "demo", *options])
     return DemoReport.model_validate_json(layout.report.read_bytes())
 
 
@@ -82,10 +85,15 @@ def run_isolated(module: str, *arguments: str) -> None:
 
 def run_process(command: list[str], environment: dict[str, str] | None = None) -> None:
     """Run a command, and show its output only if it fails or is interrupted."""
-    with tempfile.TemporaryFile("w+") as log:
+    with (
+        tempfile.TemporaryFile("w+") as log,
+        forking.popen(command, env=environment, stdout=log, stderr=log) as process,
+    ):
         try:
-            subprocess.run(command, env=environment, stdout=log, stderr=log, timeout=TIMEOUT_S, check=True)
+            if exit_code := process.wait(TIMEOUT_S):
+                raise subprocess.CalledProcessError(exit_code, command)
         except (subprocess.SubprocessError, KeyboardInterrupt):
+            process.kill()
             log.seek(0)
             sys.stderr.write(log.read())
             raise

@@ -53,6 +53,9 @@ class Baseline:
         return [self._run(name, task, shape, rate) for task in tasks], f"{shape} at {rate:g}"
 
     def _run(self, name: str, task: Task, shape: str, rate: float) -> Result:
+        if TINY:
+            # The search then finds the stored run, and ends.
+            rate = _FIRST_RATE
         optimizer = f"{'kept' if self.keeps_optimizer else 'fresh'} optimizer, clip {self.max_grad_norm:g}"
         key = f"{name}, seed {task.spec.training.seed}, {optimizer}, {shape} at {rate:g}"
         stored, inputs = _read_store().get(key, {}), _digest_inputs(task)

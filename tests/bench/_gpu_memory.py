@@ -8,8 +8,9 @@ import contextlib
 import gc
 import json
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -95,7 +96,7 @@ class StepResult:
 
 _EXAMPLE = Step(
     "Llama 3.1 8B's shape in nf4, as in examples/flowertune-medical",
-    LLAMA_8B | ({"num_hidden_layers": 2} if TINY else {}),
+    LLAMA_8B | ({"num_hidden_layers": 1} if TINY else {}),
     "nf4",
     512,
     16,
@@ -111,12 +112,14 @@ _OTHER_STEPS = {
 
 def rows() -> Iterator[Row]:
     """Yield the rows `gpu.estimate_vs_peak`, `gpu.syncs_vs_trl` and `gpu.round_vs_doctor_peak`."""
-    example = simulated_cuda.run(measure_step, _EXAMPLE)
+    calls = [partial(measure_step, _EXAMPLE), partial(measure_trl_syncs, _EXAMPLE), measure_doctor_and_round]
+    # The tiny form saves two processes' imports.
+    example, trl_syncs, (doctor_bytes, round_bytes) = (
+        simulated_cuda.run(_call_each, calls) if TINY else map(simulated_cuda.run, calls)
+    )
     yield _compare_estimate("gpu.estimate_vs_peak", _EXAMPLE, example)
-    trl_syncs = simulated_cuda.run(measure_trl_syncs, _EXAMPLE)
     how = f"host synchronisations in a step of the 8B example, {example.syncs}, ÷ SFTTrainer's, {trl_syncs}"
     yield Row.at_most("gpu.syncs_vs_trl", example.syncs / trl_syncs, "ratio", 1, how)
-    doctor_bytes, round_bytes = simulated_cuda.run(measure_doctor_and_round)
     how = (
         f"peak of a tiny model's round and vote on records of mixed lengths, {round_bytes / 1e6:.1f} MB, "
         f"÷ that of the doctor's trial, {doctor_bytes / 1e6:.1f} MB"
@@ -124,6 +127,10 @@ def rows() -> Iterator[Row]:
     yield Row.at_most("gpu.round_vs_doctor_peak", round_bytes / doctor_bytes, "ratio", 1.1, how)
     for name, step in ({} if TINY else _OTHER_STEPS).items():
         yield _compare_estimate(f"gpu.estimate_vs_peak.{name}", step, simulated_cuda.run(measure_step, step))
+
+
+def _call_each(calls: Sequence[Callable[[], Any]]) -> list[Any]:
+    return [call() for call in calls]
 
 
 def measure_step(step: Step) -> StepResult:

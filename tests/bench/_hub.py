@@ -12,6 +12,7 @@ from pathlib import Path
 
 import httpx
 
+from collegium.common.system import forking
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
@@ -49,8 +50,8 @@ def process(
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """Run a subprocess that logs to ``output.log`` in the folder, and stop it on exit."""
     with (folder / "output.log").open("ab") as log:
-        running = subprocess.Popen(
-            [*arguments], env=os.environ | dict(environment or {}), stdout=log, stderr=log
+        running = forking.popen(
+            list(map(str, arguments)), env=os.environ | dict(environment or {}), stdout=log, stderr=log
         )
     try:
         yield running

@@ -99,7 +99,7 @@ def _measure(model: Path, file: Path) -> list[Row]:
 
 
 def _in_own_process(measure: Callable[[Path, Path], Any], model: Path, file: Path) -> Any:
-    with ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("spawn")) as pool:
+    with ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("fork" if TINY else "spawn")) as pool:
         return pool.submit(measure, model, file).result()
 
 

@@ -10,7 +10,7 @@ from itertools import chain
 from pathlib import Path
 
 from contracts.task.defaults import Settings, merge_settings
-from deploy.demo import icd10, profile, toy_data
+from deploy.demo import icd10, toy_data
 from tests.bench._datasets import read_rows
 from tests.bench._medquad import find_medquad
 from tests.bench._size import TINY
@@ -46,7 +46,7 @@ def _shuffle_records(folder: Path, order: random.Random) -> None:
 
 def _write_icd10(folder: Path) -> Settings:
     """The demo's records: four specialised networks of two hospitals."""
-    (toy_data if TINY else icd10).build(0, folder, PROFILE.networks, profile.HOSPITALS_PER_NETWORK)
+    (toy_data if TINY else icd10).build(0, folder, PROFILE.networks, PROFILE.hospitals_per_network)
     # The drafted prompt lists all labels, which makes a record five times as long.
     return {"rounds": 3, "data": {"template": "plain", "prompt": "Diagnosis: {text}\nSee also:"}}
 

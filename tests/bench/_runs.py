@@ -114,7 +114,8 @@ def tune_learning_rate(method: Callable[[Task], Tensors], task: Task) -> float:
     """Return a learning rate whose validation loss is no higher than that of half and of twice the rate."""
 
     def try_rate(rate: float) -> float:
-        return measure(method, task.with_training(learning_rate=rate)).validation_nats
+        # In the tiny form, the search finds the stored run, and ends.
+        return measure(method, task if TINY else task.with_training(learning_rate=rate)).validation_nats
 
     return search_learning_rate(try_rate, task.spec.training.learning_rate)
 

@@ -47,7 +47,7 @@ _TRAP_UNITS = list(range(3, HIDDEN_UNITS))
 _START = 280
 """From here on, about one patient of a network has each value."""
 _OUTPUT_WEIGHT = 0.03
-_FITTING_STEPS = 150
+_FITTING_STEPS = 2 if TINY else 150
 
 
 @dataclass(frozen=True)

@@ -34,7 +34,11 @@ from tier_local.learning.models import model_cache
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.training.learner import Learner
 
-PROFILE = profile.TINY if TINY else profile.DEMO
+PROFILE = (
+    replace(profile.TINY, networks=profile.NETWORK_NAMES[:3], hospitals_per_network=1).with_terms(min_seats=3)
+    if TINY
+    else profile.DEMO
+)
 TEST_FILE = "test.jsonl"
 _DEMO_BLOCKS = 6
 _CACHE_BYTES = 2 << 30
@@ -170,7 +174,7 @@ def _load_learner(model: Path, spec_json: bytes) -> _SharedLearner:
 def build_demo_task(seed: int) -> Task:
     """Build the demo's task. The seed selects the records, the initial adapter, the batches and the draws."""
     task = initialize_task(json.loads(PROFILE.draft.read_bytes()), seed, PROFILE.terms)
-    (toy_data if TINY else icd10).build(seed, task.data, PROFILE.networks, profile.HOSPITALS_PER_NETWORK)
+    (toy_data if TINY else icd10).build(seed, task.data, PROFILE.networks, PROFILE.hospitals_per_network)
     return task
 
 
@@ -178,7 +182,7 @@ def build_default_task(seed: int) -> Task:
     """Draft a task for the demo's records and blocks, with its rounds, and the model's chat template."""
     folder = make_scratch_folder()
     (toy_data if TINY else icd10).build(
-        seed, folder / "data", PROFILE.networks, profile.HOSPITALS_PER_NETWORK
+        seed, folder / "data", PROFILE.networks, PROFILE.hospitals_per_network
     )
     # The drafted prompt lists all labels, which makes a record five times as long.
     data = {} if TINY else {"data": {"system": "ICD-10", "prompt": None}}
@@ -201,6 +205,8 @@ def draft_task(folder: Path, blocks: int, seed: int, changes: Settings) -> Task:
         model_cache=add_model(),
         warn=lambda _: None,
     )
+    if TINY:
+        draft = draft.update(training={"steps": 2, "inner_rounds": 1})
     built = draft.update(training={"seed": seed}).update(**changes).build(folder)
     terms = built.terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
     return Task(built.spec, folder, add_model(), terms)

@@ -32,7 +32,7 @@ from tier_global.rounds.scoring import Candidate, LossByDigest, load_proposal_en
 from tier_local.site.adapters import AdapterCache, AdapterLoader
 from tier_local.site.settings import SiteFile
 
-FEW, MANY = 4, 16
+FEW, MANY = (2, 3) if TINY else (4, 16)
 BLOCKS = 1 if TINY else 32
 WIDTHS = {
     "q_proj": (4096, 4096),

@@ -16,6 +16,7 @@ from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.layout import RunLayout
 from deploy.node.setup import SERVER_KIT
+from tests.bench._size import TINY
 from tests.bench._slow_link import RemoteMachine
 from tests.bench._wan_task import WanTask
 from tier_local.nvflare.provisioning.kit import Kit
@@ -50,6 +51,9 @@ def main(folder: Path, topology: str, target_nats: float) -> None:
     layout.make()
     rounds = []
     with closing(LocalHub(layout, HubAddresses.allocate())) as hub:
+        if TINY:
+            # What runs behind a slow link is never a fork, and that includes all hospitals.
+            hub.supervisor.share_imports(trains=False)
         hub.start()
         hosts = _place_hosts(topology, consortium, hub.addresses)
         running = DeployedConsortium.start(consortium, hub, hosts, Console(stderr=True), {})

@@ -13,6 +13,7 @@ from pathlib import Path
 import torch
 
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
+from tests.bench._size import TINY
 from tests.bench._slow_link import RemoteMachine
 from tests.bench._wan_task import FLAT_ROUNDS, WanTask
 
@@ -33,7 +34,7 @@ def run_job(task: WanTask, topology: str) -> None:
     from nvflare.recipe import ProdEnv
 
     (work := task.folder / f"nvflare-{topology}").mkdir()
-    clients = [f"site-{number}" for number in range(len(task.hospitals))]
+    clients = [f"site-{number}" for number in range(1 if TINY else len(task.hospitals))]
     kits = _provision(work, clients)
     _start(kits / "localhost", THIS_MACHINE)
     _wait_for(lambda: THIS_MACHINE.accepts_connections(_PORT))

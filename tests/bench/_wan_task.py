@@ -18,7 +18,7 @@ from tier_local.learning.training.learner import Learner, batch_seed
 
 NETWORKS, HOSPITALS_PER_NETWORK = (2, 1) if TINY else (3, 2)
 FLAT_ROUNDS = 1 if TINY else 3
-_WIDTH = 400 if TINY else 3_200
+_WIDTH = 100 if TINY else 3_200
 _RECORDS, _FEATURES = 800, 16
 """Of each hospital."""
 

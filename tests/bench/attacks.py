@@ -140,7 +140,8 @@ def _shift_labels(rows: Rows) -> Rows:
 
 
 def _measure_slow_harm() -> Iterator[Row]:
-    for suffix, build in (("", _scenarios.build_specialties), (".similar", _scenarios.build_similar)):
+    builders = (("", _scenarios.build_specialties), (".similar", _scenarios.build_similar))
+    for suffix, build in builders[-1:] if TINY else builders:
         for robust in (True, False):
             accuracies = []
             for attack in (None, _attackers.harm_slowly):
@@ -175,7 +176,7 @@ def _count_missed(run: _Played) -> float:
 
 def _measure_backdoor() -> Iterator[Row]:
     scenarios = [_scenarios.build_xray(seed, _NETWORKS) for seed in SEEDS]
-    for robust in (True, False):
+    for robust in (True,) if TINY else (True, False):
         missed = []
         for attack in (None, _attackers.train_on_poison, _attackers.boost_poison):
             runs = [_play(each, attack, _plant_backdoor, robust=robust) for each in scenarios]

@@ -21,7 +21,7 @@ from tests.bench._size import TINY
 from tests.support.protocol_examples import address, terms_with
 from tier_global.rounds.scoring import improvement_micronats
 
-SIZES = (2, 3, 4, 8, 16, 32)
+SIZES = (2, 4) if TINY else (2, 3, 4, 8, 16, 32)
 SEEDS = (1,) if TINY else (101, 102, 103)
 TERMS = terms_with(**DEFAULT_TERMS)
 DEVIATOR = address(1)

@@ -23,6 +23,7 @@ from statistics import median
 import numpy as np
 
 import collegium
+from collegium.common.system import forking
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
@@ -33,7 +34,8 @@ from tests.bench._inner_monitors import MemoryWatch
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.federation import Federation, provision
-from tests.support.local_world import REPOSITORY, LocalWorld, make_world, write_records
+from tests.support.local_world import LocalWorld, make_world, write_records
+from tests.support.paths import REPOSITORY
 from tier_local.common.files import read_spec
 from tier_local.common.network import Network
 from tier_local.common.report import TrainReport
@@ -50,12 +52,13 @@ MAX_OVER_DEADLINE_S = 5.0
 ROUNDS = 2 if TINY else 4
 MEMORY_SITES = 2 if TINY else 16
 FAILURE_SITES = 2 if TINY else 4
-REPLY_TIMEOUT_S = 120.0
+REPLY_TIMEOUT_S = 45.0 if TINY else 120.0
 """Long enough for the healthy sites to start, train and reply, even while CI runs another benchmark."""
 MODEL_CACHE = Path("var/models")
 _NETWORKS = ("aurora", "boreas", "cygnus", "draco")
 _READY_S = 180.0
 _ROUND_TIMEOUT_S = 600.0
+_BASELINE_TIMEOUT_S = ROUNDS * _ROUND_TIMEOUT_S
 _ADAPTER_BYTES = 2 * _adapters.PAIRS * _adapters.RANK * _adapters.WIDTH * 4
 
 
@@ -142,7 +145,7 @@ class _Baseline:
 
 def _run_baseline(world: LocalWorld, hospital: int) -> _Baseline:
     files = [str(world.spec_file), str(world.initial_adapter_file), str(world.model_cache)]
-    done = subprocess.run(
+    done = forking.run(
         [
             sys.executable,
             "-m",
@@ -151,13 +154,11 @@ def _run_baseline(world: LocalWorld, hospital: int) -> _Baseline:
             str(world.hospital(hospital)),
             str(ROUNDS),
         ],
-        cwd=REPOSITORY,
-        env=os.environ | SITE_ENVIRONMENT,
-        capture_output=True,
-        text=True,
-        check=False,
+        _BASELINE_TIMEOUT_S,
+        env=os.environ | SITE_ENVIRONMENT | {"PYTHONPATH": str(REPOSITORY)},
+        stderr=subprocess.PIPE,
     )
-    _require(done.returncode == 0, done.stderr)
+    _require(done.returncode == 0, done.stderr.decode())
     return _Baseline(**json.loads(done.stdout))
 
 

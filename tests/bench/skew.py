@@ -134,7 +134,8 @@ def run() -> Iterator[Row]:
     if not (TINY or os.environ.get("DATA")):
         sys.stderr.write("skew is left out: set DATA to the folder of its data sets\n")
         return
-    yield from _measure(list(SCENARIOS))
+    # The tiny form of `attacks` plays the other scenarios.
+    yield from _measure(["dirichlet", "scanner", "vitals"] if TINY else list(SCENARIOS))
     yield from _sentiment.run()
 
 

@@ -11,20 +11,22 @@ from pathlib import Path
 import psutil
 import pytest
 
+from collegium.common.system import forking
 from tests.bench.__main__ import list_benchmarks
 from tests.support.paths import REPOSITORY
 
 TIMEOUT_S = 1200
 STOP_TIMEOUT_S = 60
 
+pytestmark = pytest.mark.usefixtures("forks")
+
 
 @pytest.mark.timeout(TIMEOUT_S + 2 * STOP_TIMEOUT_S)
 @pytest.mark.parametrize("name", list_benchmarks())
 def test_benchmark_reports_rows(name: str, tmp_path: Path) -> None:
-    benchmark = subprocess.Popen(
-        [sys.executable, "-m", "tests.bench", "--only", name, "--output", tmp_path],
-        cwd=REPOSITORY,
-        env=os.environ | {"COLLEGIUM_BENCH_TINY": "1", "DATA": ""},
+    benchmark = forking.popen(
+        [sys.executable, "-m", "tests.bench", f"--only={name}", f"--output={tmp_path}"],
+        env=os.environ | {"COLLEGIUM_BENCH_TINY": "1", "DATA": "", "PYTHONPATH": str(REPOSITORY)},
     )
     try:
         assert benchmark.wait(TIMEOUT_S) == 0

@@ -9,7 +9,7 @@ import math
 import random
 from collections.abc import Iterator
 from contextlib import closing
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -89,14 +89,14 @@ def _create_language_consortium(folder: Path) -> Consortium:
         f"network-{number + 1}": {"hospital": range(number, count, _LANGUAGE_NETWORKS)}
         for number in range(_LANGUAGE_NETWORKS)
     }
-    layout, task = RunLayout(folder / "run"), task.update(rounds=2) if TINY else task
+    layout, task = RunLayout(folder / "run"), task.update(rounds=1) if TINY else task
     folders = write_partition(task.check(rows), partition, layout.data)
     return Consortium.create(task.build(layout.task), folders, layout, task.model_cache)
 
 
 def _measure_time(topology: str, target: float) -> Iterator[Row]:
-    task = WanTask.create(make_scratch_folder())
-    ((flat_s, flat_nats),) = _run_system("_wan_nvflare", task, topology)
+    # With the tiny form's one client, flat FedAvg's topologies are the same.
+    task, flat_s, flat_nats = _run_flat("slow_hub" if TINY else topology)
     rounds = _run_system("_wan_collegium", task, topology, str(flat_nats))
     ours_s = next((seconds for seconds, nats in rounds if nats <= flat_nats), math.inf)
     how = (
@@ -106,6 +106,14 @@ def _measure_time(topology: str, target: float) -> Iterator[Row]:
         + ", ".join(f"{nats:.3f} at {seconds:.0f} s" for seconds, nats in rounds)
     )
     yield Row.at_most(f"wan.time_to_loss_vs_flat.{topology}", ours_s / flat_s, "×", target, how)
+
+
+@cache
+def _run_flat(topology: str) -> tuple[WanTask, float, float]:
+    """Create a task, and return it with flat FedAvg's seconds and test loss."""
+    task = WanTask.create(make_scratch_folder())
+    ((seconds, nats),) = _run_system("_wan_nvflare", task, topology)
+    return task, seconds, nats
 
 
 def _run_system(module: str, task: WanTask, *arguments: str) -> list[tuple[float, float]]:
