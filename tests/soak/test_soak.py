@@ -1,7 +1,8 @@
 """Two tasks finish and verify unaided, while machines are killed at random and data sets are refreshed.
 
-NVFlare, Flower, the hub and its built-in chain are real. `COLLEGIUM_SOAK_ROUNDS` sets the total number of
-rounds, and `COLLEGIUM_SOAK_SEED` the order and timing of the events. Run pytest with `-s` to follow them.
+NVFlare, Flower, the hub and its built-in chain are real. By default, each kind of event happens once, within
+a few rounds. `DEEP=1` plays 50 rounds, with more and longer outages. `COLLEGIUM_SOAK_SEED` sets the order and
+timing of the events. Run pytest with `-s` to follow them.
 """
 
 import os
@@ -18,13 +19,18 @@ import pytest
 from contracts.api.lifecycle import Party, Wait
 from contracts.protocol.phase import Phase
 from deploy.consortium.deployed.services import BIN
-from tests.soak.machines import HOSPITALS, Machines, Study, report, run_machines
+from tests.soak.machines import HOSPITALS, IS_DEEP, Machines, Study, report, run_machines
 from tests.soak.observer import HUB, LONG_WAIT_S, Observer
 
-FULL_ROUNDS = 50
-ROUNDS = int(os.environ.get("COLLEGIUM_SOAK_ROUNDS", FULL_ROUNDS))
+ROUNDS = 50 if IS_DEEP else 6
 SEED = int(os.environ.get("COLLEGIUM_SOAK_SEED", "1"))
 POLL_S = 2.0
+MAX_GAP_S = 10 if IS_DEEP else 2
+"""The time between two events."""
+MAX_SHORT_OUTAGE_S = 15 if IS_DEEP else 3
+MIN_LONG_OUTAGE_S = LONG_WAIT_S if IS_DEEP else 0
+EVENTS_SHARE = 0.2 if IS_DEEP else 0.5
+"""The share of the rounds over which `EVENTS` are spread."""
 MAX_OUTAGE_S = 120.0
 """By then, every party must have noticed. Flower needs a minute to notice that a node is gone."""
 MAX_RECOVERY_S = 300.0
@@ -35,8 +41,8 @@ HUB_DAEMONS = ("api", "worker", "superlink")
 class Outage:
     """Daemons that are killed together, for a few seconds unless there is a `culprit`.
 
-    Then they stay off for over a minute, until every API that is up names that party as an obstacle. For a
-    hospital, the APIs of other networks must name its `network` instead.
+    Then they stay off until every API that is up names that party as an obstacle. For a hospital, the APIs
+    of other networks must name its `network` instead.
     """
 
     daemons: tuple[str, ...]
@@ -67,7 +73,7 @@ def machine(name: str) -> tuple[str, ...]:
 
 
 SHORT_OUTAGES = (
-    *(Outage(machine("-".join(each))) for each in HOSPITALS),
+    *(Outage(machine("-".join(each))) for each in (HOSPITALS if IS_DEEP else HOSPITALS[:1])),
     Outage(machine("node-south")),
     *(Outage((name,)) for name in (*HUB_DAEMONS, "chain")),
     Outage((*HUB_DAEMONS, "chain")),
@@ -78,12 +84,13 @@ EVENTS: tuple[Outage | Refresh, ...] = (
     Outage(machine("node-north"), ("network", "north")),
     Outage(HUB_DAEMONS, ("hub", None)),
     Outage(("chain",), ("chain", None)),
-    *(Refresh(hospital, study) for hospital in HOSPITALS[1:] for study in (0, 1)),
+    *(Refresh(HOSPITALS[1], 0), Refresh(HOSPITALS[2], 1)),
+    *((Refresh(HOSPITALS[1], 1), Refresh(HOSPITALS[2], 0)) if IS_DEEP else ()),
 )
 
 
 class Disturber:
-    """Causes all `EVENTS` in random order and quick succession, and then some more short outages.
+    """Causes all `EVENTS` in random order and quick succession, and with `DEEP=1` more short outages.
 
     Its generators yield whenever the observer should poll.
     """
@@ -91,9 +98,10 @@ class Disturber:
     def __init__(self, machines: Machines, observer: Observer) -> None:
         self._machines, self._observer, self._random = machines, observer, random.Random(SEED)
         shuffled = self._random.sample(EVENTS, len(EVENTS))
-        self.remaining = [(0.2 * index / len(EVENTS), event) for index, event in enumerate(shuffled)]
+        self.remaining = [(EVENTS_SHARE * at / len(EVENTS), event) for at, event in enumerate(shuffled)]
         """Each event, after the share of the rounds that must have been played."""
-        self.remaining += zip((0.4, 0.55, 0.7, 0.85), self._random.sample(SHORT_OUTAGES, 4), strict=True)
+        if IS_DEEP:
+            self.remaining += zip((0.4, 0.55, 0.7, 0.85), self._random.sample(SHORT_OUTAGES, 4), strict=True)
         self.all_up_since_s = time.monotonic()
 
     def run(self) -> Iterator[None]:
@@ -102,7 +110,7 @@ class Disturber:
             share, event = self.remaining.pop(0)
             while sum(self._observer.played.values()) < int(share * ROUNDS):
                 yield
-            yield from pass_time(self._random.uniform(0, 10))
+            yield from pass_time(self._random.uniform(0, MAX_GAP_S))
             report(str(event))
             yield from self._refresh(event) if isinstance(event, Refresh) else self._interrupt(event)
             if not self._observer.open:
@@ -121,7 +129,8 @@ class Disturber:
         services, killed_s = self._machines.hub.supervisor, time.monotonic()
         services.kill(outage.daemons)
         self.all_up_since_s = float("inf")
-        yield from pass_time(LONG_WAIT_S if outage.culprit else self._random.uniform(1, 15))
+        min_s = MIN_LONG_OUTAGE_S if outage.culprit else self._random.uniform(1, MAX_SHORT_OUTAGE_S)
+        yield from pass_time(min_s)
         while outage.culprit and (unaware := self._list_unaware(outage)):
             if time.monotonic() > killed_s + MAX_OUTAGE_S:
                 self._observer.note_problem("\n    ".join([f"{outage} was not shown by", *unaware]))
@@ -148,7 +157,7 @@ def pass_time(seconds: float) -> Iterator[None]:
         yield
 
 
-@pytest.mark.timeout(7200)
+@pytest.mark.timeout(7200 if IS_DEEP else 1800)
 def test_two_tasks_finish_unaided(tmp_path: Path) -> None:
     with run_machines(tmp_path, ROUNDS) as machines, httpx.Client(trust_env=False, timeout=30) as http:
         observer = Observer(machines, http)
@@ -165,7 +174,7 @@ def test_two_tasks_finish_unaided(tmp_path: Path) -> None:
         for study in machines.studies:
             check_result(machines, observer, study)
         assert observer.problems == []
-        assert ROUNDS < FULL_ROUNDS or disturber.remaining == []
+        assert disturber.remaining == []
 
 
 def check_result(machines: Machines, observer: Observer, study: Study) -> None:
