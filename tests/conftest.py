@@ -36,6 +36,9 @@ _SYSTEM_FIXTURES = ("postgresql", "s3", "namespaces")
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 os.environ.setdefault("OMP_WAIT_POLICY", "passive")
 
+# Flower reads this on import, so a fork cannot switch it off for itself.
+os.environ["FLWR_TELEMETRY_ENABLED"] = "0"
+
 # Keep models and plugins out of the developer's home folder. The product reads this when it is imported.
 _MODEL_CACHE = tempfile.TemporaryDirectory(prefix="collegium-models-")
 os.environ["COLLEGIUM_MODEL_CACHE"] = _MODEL_CACHE.name
